@@ -85,10 +85,10 @@ pub async fn open(group: Arc<Group>, scope: SnapshotScope) -> Result<Arc<dyn Bac
     group.run_step::<()>(&NativeStep::Barrier, None).await?;
     let replica = group
         .replica()
-        .filter(|replica| !group.is_damaged() && replica.generation == group.router.tracker.known().route.generation);
+        .filter(|replica| !group.is_damaged() && replica.generation == group.client.tracker.known().route.generation);
     let replica = replica.ok_or_else(|| refusal("this node has no healthy replica"))?;
     let take = async {
-        replica.machine.await_applied(group.router.seen_index()).await;
+        replica.machine.await_applied(group.client.seen_index()).await;
         let machine = replica.machine.clone();
         // A disk that is nearly full may have no space left before a checkpoint ends.
         let snapshot = match group.host.services.gate.is_open() {

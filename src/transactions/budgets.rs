@@ -13,7 +13,7 @@ use kv_node::repair::transfer::{RateLimit, anti_entropy_rate, transfer_rate};
 use kv_node::runtime::env::BootTime;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::leader::rounds::Rounds;
+use crate::leader::lockstep::Lockstep;
 
 const BACKGROUND_THREADS: usize = 4;
 const SEARCHES_MIN: usize = 4;
@@ -47,7 +47,7 @@ pub struct Shared {
     /// Held while a replica is verified.
     pub verifying: tokio::sync::Mutex<()>,
     /// One for each event loop.
-    pub rounds: Vec<Rounds>,
+    pub lockstep: Vec<Lockstep>,
     snapshots: Mutex<BTreeMap<StoreId, Arc<Semaphore>>>,
 }
 
@@ -68,7 +68,7 @@ impl Shared {
             transfers: SharedRate::new(transfer_rate, services),
             verifications: SharedRate::new(anti_entropy_rate, services),
             verifying: tokio::sync::Mutex::default(),
-            rounds: (0..services.node.env.arbiters()).map(|_| Rounds::default()).collect(),
+            lockstep: (0..services.node.env.arbiters()).map(|_| Lockstep::default()).collect(),
             snapshots: Mutex::default(),
         }
     }

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::group::Group;
 use crate::message::decode;
-use crate::router::{LeaderReplies, Submission};
+use crate::shard_client::{LeaderReplies, Submission};
 use crate::state::native::{Call, NativeStep};
 
 impl Group {

@@ -24,8 +24,8 @@ use tokio::time::{sleep, timeout};
 use crate::group::Group;
 use crate::host::Host;
 use crate::quota;
-use crate::router::{LeaderReplies, RequestSlot, Resend, Submission};
 use crate::service::Transactions;
+use crate::shard_client::{LeaderReplies, RequestSlot, Resend, Submission};
 use crate::state::strings::Strings;
 use crate::state::{
     Abort, Checkpointed, EventFilter, Header, Language, Layers, LeaderRequest, Page, SharedLayers, run_without_effect,

@@ -23,7 +23,7 @@ use crate::leadership::HEARTBEAT_INTERVAL;
 use crate::message::{Heartbeat, LeaderTerm, Leading, Message, RaftMessage, ReplicaStatus, Response, Status, encode};
 use crate::raft::types::ReplicaId;
 use crate::raft::{LogFault, RaftReplica};
-use crate::router::ShardClient;
+use crate::shard_client::ShardClient;
 use crate::state::{
     Counters, Header, Language, LeaderJob, LeaderRequest, ReadOnlyExecutor, RedisSteps, Settings, WaitMode,
 };
@@ -36,7 +36,7 @@ const LEADER_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 pub struct Group {
     pub(crate) host: Arc<Host>,
     pub(crate) settings: Arc<Settings>,
-    pub(crate) router: ShardClient,
+    pub(crate) client: ShardClient,
     pub(crate) local: Mutex<Local>,
     pub(crate) read_only_executor: Arc<tokio::sync::Mutex<ReadOnlyExecutor>>,
     /// The supervisor holds a receiver until it has stopped.
@@ -96,11 +96,11 @@ impl Group {
             redis,
             interpret: host.services.interpret(),
         });
-        let router = ShardClient::new(host.shard.share_of(settings.bytes_max));
+        let client = ShardClient::new(host.shard.share_of(settings.bytes_max));
         Group {
             host: Arc::new(host),
             settings,
-            router,
+            client,
             local: Mutex::default(),
             read_only_executor: Arc::default(),
             is_stopping: watch::Sender::new(false),
@@ -129,7 +129,7 @@ impl Group {
         let route = leader.as_ref().filter(|(_, leading)| leading.is_serving).map(|(leader, _)| leader.route);
         lock(&self.local).leader = leader;
         if let Some(route) = route {
-            self.router.tracker.learn(route);
+            self.client.tracker.learn(route);
         }
     }
 
@@ -218,7 +218,7 @@ impl Group {
             let Some(ReplicaStatus { leader: Some(named), generation, term, .. }) = replica else { continue };
             // That leader follows an earlier one, so the replicas have returned to snapshots.
             if store == known.leader && (LeaderTerm { generation, term, leader: named }) < known {
-                self.router.tracker.forget(known);
+                self.client.tracker.forget(known);
                 lock(&self.local).heard.take_if(|(route, _)| *route == known);
             }
             if self.host.needs_relay(named) && self.host.is_reachable(store) {

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(100);
 
 pub async fn faults(group: &Group) -> Vec<GroupFault> {
-    let leading = timeout(TIMEOUT, group.find_leader(group.router.tracker.known().route)).await.ok().flatten();
+    let leading = timeout(TIMEOUT, group.find_leader(group.client.tracker.known().route)).await.ok().flatten();
     let Some(leading) = leading.filter(|leading| leading.is_serving) else { return vec![GroupFault::NoLeader] };
     let mut behind = BTreeSet::from_iter(group.host.targets());
     let catch_up = async {

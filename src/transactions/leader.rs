@@ -3,11 +3,11 @@
 
 mod confirmation;
 mod lease;
+pub mod lockstep;
 mod prefetch;
 mod publishing;
 mod replies;
 mod request_loop;
-pub mod rounds;
 mod searches;
 
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -3,7 +3,7 @@
 //! # The life of a write
 //!
 //! 1. The client's node sends a [`state::LeaderRequest`] to the shard's leader, and sends it again if the leader
-//!    changes. `router` explains why it still runs once. Without a link to the leader, the node uses a `relay`.
+//!    changes. `shard_client` explains why it still runs once. Without a link to the leader, the node uses a `relay`.
 //! 2. The `leader` executes it once, on top of all earlier requests, and collects the changed records in a batch
 //!    ([`state`]).
 //! 3. Raft replicates the batch as one log entry (`raft`). Meanwhile the leader executes the next batch.
@@ -60,13 +60,13 @@ mod relay;
 mod repair;
 mod reports;
 pub mod rescue;
-mod router;
 mod service;
+mod shard_client;
 pub mod state;
 mod succession;
 mod supervisor;
 mod usage;
 
 pub use group::Group;
-pub use router::{Interrupt, LeaderReplies, RequestSlot, Resend, Submission};
 pub use service::Transactions;
+pub use shard_client::{Interrupt, LeaderReplies, RequestSlot, Resend, Submission};

@@ -36,19 +36,19 @@ impl Group {
 
     /// Whether to search for the leader even without a request.
     pub(crate) fn may_be_down(&self) -> bool {
-        lock(&self.router.tracker.outage).is_some() || !self.conditions().reaches_majority
+        lock(&self.client.tracker.outage).is_some() || !self.conditions().reaches_majority
     }
 
     pub(crate) fn on_failed_search(&self) {
         let conditions = self.conditions();
-        let mut outage = lock(&self.router.tracker.outage);
+        let mut outage = lock(&self.client.tracker.outage);
         outage.take_if(|outage| outage.conditions != conditions);
         outage.get_or_insert(Outage { since: now(), conditions });
     }
 
     /// How long a request waits for a leader, if the shard is down.
     pub(crate) fn patience_in_outage(&self) -> Option<Duration> {
-        let Outage { since, conditions } = (*lock(&self.router.tracker.outage))?;
+        let Outage { since, conditions } = (*lock(&self.client.tracker.outage))?;
         let is_down = since.elapsed() >= self.host.node().config.node.timing.request_timeout();
         let patience = if conditions.reaches_majority { SEARCH_TIME } else { Duration::ZERO };
         (is_down && conditions == self.conditions()).then_some(patience)

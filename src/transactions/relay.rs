@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::host::Host;
 use crate::message::{LeaderTerm, Message, Response, encode};
-use crate::router::WAIT_MAX;
+use crate::shard_client::WAIT_MAX;
 use crate::state::{LeaderRequest, WaitMode};
 
 /// How often a relay checks that the origin of a blocked request is still connected.

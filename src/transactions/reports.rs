@@ -24,7 +24,7 @@ impl Group {
     /// Asks the leader.
     pub(crate) async fn report(self: Arc<Group>) -> ShardReport {
         let host = &self.host;
-        let leading = timeout(TIMEOUT, self.find_leader(self.router.tracker.known().route)).await.ok().flatten();
+        let leading = timeout(TIMEOUT, self.find_leader(self.client.tracker.known().route)).await.ok().flatten();
         let targets = host.targets();
         let has_moved = |leading: &Leading| {
             leading.report.voters == targets.len() as u64
@@ -54,7 +54,7 @@ impl Group {
         }
         let Some(replica) = self.replica() else { return false };
         let patience = self.host.node().config.node.timing.request_timeout();
-        timeout(patience, replica.machine.await_applied(self.router.seen_index())).await.is_ok()
+        timeout(patience, replica.machine.await_applied(self.client.seen_index())).await.is_ok()
     }
 
     /// Only the leader runs the tasks, which keep the catalog in its cache.
@@ -75,7 +75,7 @@ impl Group {
     /// A node without a replica relies on the [rule](crate::succession) that leaders follow.
     pub(crate) fn route(&self) -> ShardRoute {
         let host = &self.host;
-        let last_used = self.router.tracker.known().route.leader;
+        let last_used = self.client.tracker.known().route.leader;
         let mut stores = host.targets();
         stores.cold_sort_by_key(|store| (!host.is_reachable(*store), host.rank(*store), *store != last_used));
         if let Some(leader) = self.heard_leader() {

@@ -78,7 +78,7 @@ pub async fn run(group: Arc<Group>, mut is_stopping: watch::Receiver<bool>) {
         _ = is_stopping.wait_for(|is_stopping| *is_stopping) => {}
         _ = supervisor.supervise() => {}
     }
-    supervisor.group.router.tracker.wake_unrouted();
+    supervisor.group.client.tracker.wake_unrouted();
     match &supervisor.leadership {
         Some(leadership) if supervisor.host.spec().is_some() => leadership.hand_over(|_| true).await,
         Some(leadership) => leadership.drain().await,

@@ -1,4 +1,5 @@
-//! The decisions that select a request's path through the coordinator.
+//! The decisions that select a request's path through the coordinator, in an ordinary bucket. The requests of a
+//! transactional bucket go to `kv-transactions` instead.
 //!
 //! A request has a [`Source`], and meets these decisions in order. Each is a function of its arguments, and the
 //! coordinator only executes the result. The tables in `tests` have a row for every outcome.

@@ -1,4 +1,4 @@
-//! Which node coordinates a quorum write. A request is forwarded at most once.
+//! Which node coordinates a quorum write. A request travels at most one hop.
 
 use super::{NodeState, Source, WriteMode};
 use crate::id::{Epoch, StoreId};

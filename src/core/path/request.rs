@@ -107,7 +107,7 @@ impl Path {
                 return Ok(Path::Wait(pause));
             }
         }
-        let unordered = if is_plain_write(operation) { Path::Sloppy } else { quorum };
+        let unordered = if is_blind_write(operation) { Path::Sloppy } else { quorum };
         let needs = match routed.is_zonal {
             true => Requirements::in_zone(bucket, route.owners.len() as u8, routed.request)?,
             false => Requirements::of(node, bucket, ring.replication_of(route.partition), routed)?,
@@ -259,13 +259,13 @@ impl Requirements {
     /// Whether a queued `operation` may use a sloppy quorum when it cannot be ordered.
     #[inline]
     pub fn may_fall_back(&self, operation: &Operation) -> bool {
-        is_plain_write(operation) && !self.is_strict
+        is_blind_write(operation) && !self.is_strict
     }
 }
 
 /// Whether this is a write without a causal context.
 #[inline]
-fn is_plain_write(operation: &Operation) -> bool {
+fn is_blind_write(operation: &Operation) -> bool {
     matches!(operation, Operation::Put { context: None, .. } | Operation::Delete { context: None, .. })
 }
 

@@ -87,7 +87,7 @@ impl RoundPath {
             RoundPath::ChangeHold
         } else if batch.needs.merge.is_some_and(|merge| !merge.claims) {
             RoundPath::Unclaimed(None)
-        } else if batch.needs.is_zonal || batch.is_plain_write(node) {
+        } else if batch.needs.is_zonal || batch.may_skip_claim(node) {
             RoundPath::PlainWrite
         } else if batch.cached.is_some_and(|claim| batch.can_continue(node, ring, claim)) {
             RoundPath::Cached
@@ -143,7 +143,7 @@ impl<'a, I: Iterator<Item = BatchEntry<'a>> + Clone> Batch<'a, I> {
         own == Fitness::Slow && !self.needs.is_zonal && self.route.owners(self.needs.n).iter().copied().any(is_fitter)
     }
 
-    fn is_plain_write(&self, node: &impl NodeState) -> bool {
+    fn may_skip_claim(&self, node: &impl NodeState) -> bool {
         self.requests().all(|request| matches!(request.operation, Operation::Put { .. }))
             && self.after.is_none()
             // A claim decides whether a write that has missed its time limit here can still run.

@@ -169,7 +169,7 @@ async fn commit(
         return false;
     }
     let host = &replica.storage.host;
-    let round = (host.shard.count > 1).then(|| host.shared.rounds[host.arbiter].join());
+    let round = (host.shard.count > 1).then(|| host.shared.lockstep[host.arbiter].join());
     let Some(written) = replica.raft.client_write(batch).await.ok().filter(|written| written.data) else {
         return false;
     };

@@ -1,4 +1,4 @@
-//! The loop of one term. Each round takes the new requests, executes them, and passes their batch and outcomes on.
+//! The loop of one term. Each iteration takes the new requests, executes them, and passes their batch on.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -43,7 +43,7 @@ struct RequestLoop<'a> {
     needs_thread: bool,
     /// Whether the last run on a worker took longer than [`SLOW_RUN`].
     was_slow: bool,
-    /// The quota was refreshed for the queued jobs, and no round has used it yet.
+    /// The quota was refreshed for the queued jobs, and no iteration has used it yet.
     has_new_quota: bool,
 }
 
@@ -53,7 +53,7 @@ struct LockedState {
     _turn: OwnedMutexGuard<()>,
 }
 
-/// What ends the wait after a round, besides an event.
+/// What ends the wait after an iteration, besides an event.
 struct WakeUp {
     /// Whether queued work can run without a commit in between.
     may_continue: bool,
@@ -230,7 +230,7 @@ impl RequestLoop<'_> {
         // Work that needs a thread or a quota waits for the pending replies. Trying it earlier would spin.
         let waits_for_replies = (self.needs_thread || executor.needs_quota()) && !self.pending.is_empty();
         let may_continue = executor.has_work() && !waits_for_replies;
-        // The end of a commit starts another round anyway.
+        // The end of a commit starts another iteration anyway.
         let due_ms = if is_serving && !self.pending.is_committing() { executor.cleanup_due_ms() } else { None };
         let delay_ms = due_ms.map(|due_ms| due_ms.saturating_sub(input.now_ms));
         let delay_ms = delay_ms.map(|delay_ms| delay_ms.clamp(EXPIRY_INTERVAL_MS_MIN, EXPIRY_INTERVAL_MS_MAX));

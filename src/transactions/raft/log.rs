@@ -78,6 +78,7 @@ impl Log {
 
     fn with_vote(storage: Arc<Storage>, own: ReplicaId, mut vote: Vote) -> Result<Arc<Log>, String> {
         let bounds = storage.read(&storage.key(BOUNDS))?.unwrap_or_default();
+        // A former leader must win a new term. It has forgotten which attempts it has seen in the old one.
         vote.committed &= vote.leader_id.voted_for() != Some(own);
         let state = Mutex::new(State { bounds, vote, tail: VecDeque::new(), tail_bytes: 0 });
         let promise = Promise::new(storage.host.clone(), vote.committed.then_some(vote.leader_id.term));

@@ -91,7 +91,7 @@ pub struct Executor<R> {
 }
 
 /// The result of running a request's steps.
-enum Executed {
+enum RunResult {
     Replied(Bytes),
     Blocked(Vec<Interest>, Kind),
 }
@@ -273,8 +273,8 @@ impl<R: Requester> Executor<R> {
         }
         self.transaction.take_dependency();
         let result = match self.recorded_replies(&job) {
-            Ok(Some(replies)) => Ok(Executed::Replied(replies)),
-            Ok(None) if job.request.mode == WaitMode::Cancel => Ok(Executed::Replied(Bytes::new())),
+            Ok(Some(replies)) => Ok(RunResult::Replied(replies)),
+            Ok(None) if job.request.mode == WaitMode::Cancel => Ok(RunResult::Replied(Bytes::new())),
             Ok(None) if self.transaction.header.is_closed && !native::is_close(&job.request) => {
                 return self.refuse_as_closed(job);
             }
@@ -284,7 +284,7 @@ impl<R: Requester> Executor<R> {
             Err(_) => return,
         };
         match result {
-            Ok(Executed::Blocked(interests, kind)) => self.waiters.insert(ticket, job, interests, kind),
+            Ok(RunResult::Blocked(interests, kind)) => self.waiters.insert(ticket, job, interests, kind),
             Err(Abort::Deferred) => self.defer(job),
             Err(_) if is_spent() => self.queue.push_front(job),
             result => self.finish(job, self.outcome(result)),
@@ -298,6 +298,7 @@ impl<R: Requester> Executor<R> {
 
     fn recorded_replies(&mut self, job: &LeaderJob<R>) -> Result<Option<Bytes>, Abort> {
         let LeaderRequest { slot, attempt, .. } = job.request;
+        // A first attempt names this term, and `start` has dropped it if a retry came first. So it has not run before.
         if attempt.retry == 0 || mutant!(RunForwardedTwice) {
             return Ok(None);
         }
@@ -309,7 +310,7 @@ impl<R: Requester> Executor<R> {
 
     /// Runs the first step, and the next ones until a limit is reached or blocked requests must be served. The origin
     /// sends the rest again, which puts it behind the requests of other connections.
-    fn execute(&mut self, origin: StoreId, request: &LeaderRequest) -> Result<Executed, Abort> {
+    fn execute(&mut self, origin: StoreId, request: &LeaderRequest) -> Result<RunResult, Abort> {
         self.release_messages();
         let (client, mut has_effects) = (request.tracker.map(|tracker| (origin, tracker)), false);
         let start_bytes = self.transaction.header.totals.bytes;
@@ -323,7 +324,7 @@ impl<R: Requester> Executor<R> {
             match self.transact_for(client, |transaction, replies| run_step(request, step, transaction, replies)) {
                 Ok((Progress::Blocked(interests, kind), _)) if request.mode == WaitMode::Wait => {
                     self.replies.clear();
-                    return Ok(Executed::Blocked(interests, kind));
+                    return Ok(RunResult::Blocked(interests, kind));
                 }
                 Ok((_, has_effect)) => has_effects |= has_effect,
                 Err(abort) if index == 0 => return Err(abort),
@@ -338,7 +339,7 @@ impl<R: Requester> Executor<R> {
             let key = keys::replies(origin, request.slot);
             self.transaction.layers.lock().put(key.into(), request.attempt.encode_replies(&replies));
         }
-        Ok(Executed::Replied(replies))
+        Ok(RunResult::Replied(replies))
     }
 
     /// Serves the requests that wait for `key`, oldest first. Returns `false` if it must be called again.
@@ -361,7 +362,7 @@ impl<R: Requester> Executor<R> {
                 let result = self.execute(origin, &request);
                 self.transaction.ready_key = None;
                 match result {
-                    Ok(Executed::Blocked(..)) => continue,
+                    Ok(RunResult::Blocked(..)) => continue,
                     Err(_) if is_spent() => break,
                     result => {
                         let job = self.waiters.remove(ticket).expect("execution removes no waiter");
@@ -432,10 +433,10 @@ impl<R: Requester> Executor<R> {
         }
     }
 
-    fn outcome(&self, result: Result<Executed, Abort>) -> Outcome {
+    fn outcome(&self, result: Result<RunResult, Abort>) -> Outcome {
         match result {
-            Ok(Executed::Replied(replies)) => Outcome::Replies(replies),
-            Ok(Executed::Blocked(..)) => unreachable!("a blocked request has no outcome yet"),
+            Ok(RunResult::Replied(replies)) => Outcome::Replies(replies),
+            Ok(RunResult::Blocked(..)) => unreachable!("a blocked request has no outcome yet"),
             Err(abort) => abort.into_outcome(&self.transaction.settings),
         }
     }

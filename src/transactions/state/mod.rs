@@ -15,6 +15,7 @@ mod dependency;
 mod events;
 mod eviction;
 mod executor;
+mod hash_slots;
 pub mod indexes;
 pub mod keys;
 mod layer;
@@ -23,7 +24,6 @@ pub mod native;
 mod pages;
 mod record;
 mod request;
-mod slots;
 pub mod strings;
 #[cfg(test)]
 mod tests;
@@ -41,12 +41,12 @@ pub use events::EventFilter;
 pub use executor::{
     DeferredRead, Executor, Finished, LeaderJob, ReadOnlyExecutor, Requester, read_committed, run_without_effect,
 };
+pub use hash_slots::Counters;
 pub use layers::{
     Checkpointed, Layers, Page, Pairs, SCAN_BYTES_MAX, SharedLayers, describe_damage, merge_pages, page_of,
 };
 pub use record::StoredRecord;
 pub use request::{Attempt, Language, LeaderRequest, Outcome, WaitMode};
-pub use slots::Counters;
 pub use time::{SKEW_MS_MAX, Stopwatch};
 pub use transaction::{Input, Progress, Publication, RedisSteps, Settings, Transaction, WatchToken};
 pub use waiters::Interest;

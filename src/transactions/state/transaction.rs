@@ -38,11 +38,11 @@ use super::cancellations::Cancellations;
 use super::cleanup::Cleanup;
 use super::dependency::Dependency;
 use super::eviction::Evictor;
+use super::hash_slots::{Counters, SlotUse};
 use super::indexes::TaskMonitor;
 use super::keys;
 use super::layers::{Pairs, SharedLayers};
 use super::record::StoredRecord;
-use super::slots::{Counters, SlotUse};
 use super::time::Stopwatch;
 use super::waiters::Interest;
 

@@ -37,10 +37,10 @@ use super::functions::FunctionCache;
 use super::monitors::Monitors;
 use super::pause::Pause;
 use super::persistence::Ending;
+use super::recent_writes::RecentWrites;
 use super::results::Results;
 use super::standalone::Standalone;
 use super::statistics::Statistics;
-use super::writes::RecentWrites;
 
 /// Enough to fill the replication batches, and few enough for a slow node to finish well within the request timeout.
 const WINDOW_SLOTS_MAX: u32 = 2048;

@@ -22,11 +22,11 @@ pub mod pause;
 pub mod persistence;
 pub mod profile;
 pub mod program;
+mod recent_writes;
 pub mod results;
 pub mod script_inputs;
 pub mod standalone;
 pub mod statistics;
-mod writes;
 
 pub use budget::{Budget, abandoned};
 pub use channel::{Channel, RequestOrder, Retries, Shared};

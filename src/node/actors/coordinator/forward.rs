@@ -1,4 +1,4 @@
-//! Forwards a request to the node that coordinates it. A request is forwarded at most once.
+//! Forwards a request to the node that coordinates it. A request travels at most one hop.
 
 use std::time::Duration;
 

@@ -20,8 +20,9 @@
 //!
 //! These parts do not choose a request's path. They execute the decisions of [`kv_core::path`].
 //!
-//! A plain write passes through `Coordinator::admit`, `Router::launch`, `Operations::start_write`, and then
-//! `Operations::apply_write` once for each reply.
+//! A write that does not queue passes through `Coordinator::admit`, `Router::launch`, `Operations::start_write`, and
+//! then `Operations::apply_write` once for each reply. One that queues reaches the `Sequencer` from `Router::launch`,
+//! and its round's write takes the same path from there.
 
 mod alarms;
 mod catch_up;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::catalog::Index;
 use super::stored::{Area, OVERSIZED, UPDATE, entry_key, task_key};
 use super::tasks::Pause;
-use crate::state::slots::SlotUse;
+use crate::state::hash_slots::SlotUse;
 use crate::state::{Abort, StoredRecord, Transaction, keys};
 
 /// A search that needs more work units starts again on a pinned view, unless it is part of a transaction.

@@ -5,25 +5,27 @@
 //! On the client's node:
 //!
 //! 1. The [`planner`] keeps the command whole, and [`sharding`] picks the shard of `foo`. The command waits behind the
-//!    connection's earlier ones for that shard (`connection/pipeline.rs`).
+//!    connection's earlier ones for that shard (`connection/batch.rs`).
 //! 2. [`forward`] encodes the commands that wait together as the *steps* of one request, and submits it through the
 //!    connection's request slot.
 //!
 //! The rest is in `src/transactions`, except for step 5:
 //!
-//! 3. `RequestSlot::submit` (`router/slot.rs`) gives the request a sequence number. Its `Delivery` sends it to the
-//!    leader, and again to each new leader until one answers.
+//! 3. `RequestSlot::submit` (`shard_client/slot.rs`) gives the request a sequence number. Its `Delivery` sends it to
+//!    the leader, and again to each new leader until one answers.
 //! 4. The leader's loop (`leader/request_loop.rs`) passes it to the `Executor` (`state/executor.rs`), which runs
 //!    requests one after another, on top of the changes that are not committed yet.
-//! 5. For each step, the executor calls [`leader`] in this folder. That evaluates `semantics::strings::set` on the
-//!    key's record, and encodes the reply.
-//! 6. The changed records of many requests form one Raft entry, together with their sequence numbers and replies.
-//! 7. Once a majority has fsynced the entry, it is committed, and the leader releases the replies
-//!    (`leader/replies.rs`). The client's node copies `OK` to the connection.
-//! 8. Every replica applies the entry in memory, and later writes it to the storage engine as part of a checkpoint.
+//! 5. For each step, the executor calls [`leader::STEPS`] in this folder, which the daemon has passed to it. That
+//!    evaluates `semantics::strings::set` on the key's record, and encodes the reply.
+//! 6. `Layers::seal` makes one Raft entry of the changed records of many requests, with their sequence numbers and
+//!    replies. On each replica, `Log::append` (`raft/log.rs`) hands it to the disk writer, which both paths share.
+//! 7. Once a majority has stored the entry, by default with an fsync, it is committed. The leader releases the replies
+//!    (`leader/replies.rs`), and the client's node copies `OK` to the connection.
+//! 8. Every replica applies the entry in memory. Later `raft/checkpoint.rs` writes the records of many entries to the
+//!    storage engine, and the log is truncated.
 //!
 //! The write runs once even if the leader fails in between, because the next leader finds the recorded reply exactly if
-//! the write was committed. `src/transactions/router/mod.rs` has the whole argument.
+//! the write was committed. `src/transactions/shard_client/mod.rs` has the whole argument.
 //!
 //! # Other commands
 //!

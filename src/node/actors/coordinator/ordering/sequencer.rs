@@ -306,6 +306,7 @@ impl Sequencer {
         let deadline = arrived + Round::timeout(&ops.cluster, extra_time(&job.request));
         self.queues.suspend(round);
         let reply_to = ReplyTo::Internal(Continuation::Round(key));
+        // The job's source is the round, so the router starts a quorum write instead of queueing it again.
         self.router(ops).launch(PendingRequest { reply_to, job, arrived, deadline });
         // This follows the write, which the held-back writes of other zones would otherwise outdate.
         if let Some((partition, key)) = pinned {

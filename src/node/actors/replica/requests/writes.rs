@@ -34,16 +34,16 @@ impl Replica {
         let Header { id, partition, expires } = header;
         self.admit_mint(turn, expires)?;
         self.hints.admit(turn, hint, partition, key)?;
-        let slot = self.records.load(partition, key)?;
+        let cache_index = self.records.load(partition, key)?;
         // This is a copy. Until `Replica::write`, a failure leaves the key as it was.
-        let mut record = self.records.decode_newest(slot)?;
+        let mut record = self.records.decode_newest(cache_index)?;
         let met = write.context.as_ref().is_some_and(|seen| record.object.has_more_than(seen));
-        self.order_among_claims(slot, &record, &mut write)?;
+        self.order_among_claims(cache_index, &record, &mut write)?;
         let is_stamped = matches!(write.time, Time::Stamped(..));
         if let Some(seen) = &write.context
             && !is_stamped
         {
-            self.records.prepare_partial_delete(turn, slot, key, &mut record.object, seen)?;
+            self.records.prepare_partial_delete(turn, cache_index, key, &mut record.object, seen)?;
         }
 
         // Two rare cases compare the new object with the old one, which minting consumes.
@@ -72,7 +72,7 @@ impl Replica {
         // takes them out of the record.
         let sent = delta.as_ref().unwrap_or(&minted.record.object);
         let with_pages = collection::paged_value(sent).map(|_| sent.encode());
-        let pages = self.records.plan_pages(slot, key, &mut minted.record.object, false)?;
+        let pages = self.records.plan_pages(cache_index, key, &mut minted.record.object, false)?;
         self.report_regression(key, minted.doubt);
         minted.record.renew(turn.wall_ms);
         if let Some(observer) = self.parts.env.observer() {
@@ -87,7 +87,7 @@ impl Replica {
         if mutant!(CountWithoutStoring) {
             return Ok(Reply::Now(ack));
         }
-        self.write(turn, partition, slot, CachedRecord::new(&minted.record, record), pages, hint)?;
+        self.write(turn, partition, cache_index, CachedRecord::new(&minted.record, record), pages, hint)?;
         // This replica counts towards the quorum only after its fsync.
         Ok(Reply::WhenDurable(turn.ticket, ack))
     }
@@ -104,8 +104,8 @@ impl Replica {
     /// Acts as this replica's Paxos acceptor: refuses a round's write if its claim or its base is outdated, and moves
     /// any other write behind the key's claim.
     #[inline]
-    fn order_among_claims(&mut self, slot: CacheIndex, record: &Record, write: &mut Write) -> Check {
-        let stored_key = self.records.key(slot);
+    fn order_among_claims(&mut self, cache_index: CacheIndex, record: &Record, write: &mut Write) -> Check {
+        let stored_key = self.records.key(cache_index);
         let own = self.parts.store;
         let is_accepted = match (&mut write.time, &write.context) {
             // The holder of a claim has not seen this write, so the write must be ordered after its edit.
@@ -181,7 +181,7 @@ impl Replica {
         turn: &mut Turn,
         partition: Partition,
         key: &Key,
-        MergeBase { slot, mut record, is_corrupt }: MergeBase,
+        MergeBase { slot: cache_index, mut record, is_corrupt }: MergeBase,
         (mut theirs, encoded): (Object, &Bytes),
         hint: Option<(StoreId, bool)>,
     ) -> Result<Option<Ticket>, ReplicaError> {
@@ -196,13 +196,13 @@ impl Replica {
                 }
             })?;
         }
-        self.records.prepare_join(turn, slot, key, &mut record.object, &theirs)?;
+        self.records.prepare_join(turn, cache_index, key, &mut record.object, &theirs)?;
         let (merged, doubt) = record.merge(theirs, conflict, &self.life);
         self.report_regression(key, doubt);
         if merged == Merged::Unchanged && !hint.is_some_and(|(_, is_new)| is_new) && !is_corrupt {
-            return Ok(self.records.cache().ticket(slot));
+            return Ok(self.records.cache().ticket(cache_index));
         }
-        let pages = self.records.plan_pages(slot, key, &mut record.object, is_corrupt).inspect_err(|_| {
+        let pages = self.records.plan_pages(cache_index, key, &mut record.object, is_corrupt).inspect_err(|_| {
             if is_corrupt {
                 self.records.evict(partition, key);
             }
@@ -211,12 +211,19 @@ impl Replica {
             record.renew(turn.wall_ms);
         }
         if is_corrupt {
-            self.records.on_repaired(slot);
+            self.records.on_repaired(cache_index);
         }
         self.held.on_merged(key, &record.object.context);
         let is_as_sent = !is_delta && merged == Merged::Replaced && encoded.len() == record.object.encoded_bytes();
         let encoded = if is_as_sent { record.encode_around(encoded) } else { record.encode().0 };
-        self.write(turn, partition, slot, CachedRecord::new(&record, encoded), pages, hint.map(|(target, _)| target))?;
+        self.write(
+            turn,
+            partition,
+            cache_index,
+            CachedRecord::new(&record, encoded),
+            pages,
+            hint.map(|(target, _)| target),
+        )?;
         Ok(Some(turn.ticket))
     }
 
@@ -225,9 +232,9 @@ impl Replica {
         self.admission.check_disk()?;
         self.admission.check_not_departing(turn)?;
         self.hints.admit(turn, Some(target), partition, key)?;
-        let slot = self.records.load(partition, key)?;
-        match &self.records.cache().newest(slot).record {
-            Some(record) => self.hints.put(turn, target, self.records.key(slot), record)?,
+        let cache_index = self.records.load(partition, key)?;
+        match &self.records.cache().newest(cache_index).record {
+            Some(record) => self.hints.put(turn, target, self.records.key(cache_index), record)?,
             // Its disk has rejected the write. A note would take a healthy `target` out of strict quorums until it has
             // been repaired with this store.
             None if self.parts.ring.load().ring.owns(self.parts.store, partition, u8::MAX) => {}
@@ -242,16 +249,16 @@ impl Replica {
         &mut self,
         turn: &mut Turn,
         partition: Partition,
-        slot: CacheIndex,
+        cache_index: CacheIndex,
         new: CachedRecord,
         pages: Option<PageChanges>,
         hint: Option<StoreId>,
     ) -> Check {
         if let (Some(target), Some(record)) = (hint, &new.record) {
-            self.hints.put(turn, target, self.records.key(slot), record)?;
+            self.hints.put(turn, target, self.records.key(cache_index), record)?;
             self.reaping.on_hinted_write(partition);
         }
-        self.records.write_with_pages(turn, slot, new, pages);
+        self.records.write_with_pages(turn, cache_index, new, pages);
         Ok(())
     }
 

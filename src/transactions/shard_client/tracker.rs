@@ -130,7 +130,7 @@ impl LeaderTracker {
 impl Group {
     /// Keeps the known leader up to date while there are requests, and while the shard may be down.
     pub(crate) async fn follow_leader(self: Arc<Group>) {
-        let tracker = &self.router.tracker;
+        let tracker = &self.client.tracker;
         let mut search_delay = SEARCH_DELAY_MIN;
         let mut earlier_responses = 0;
         loop {
@@ -162,7 +162,7 @@ impl Group {
     }
 
     async fn search_leader(&self, known: KnownLeader) {
-        let tracker = &self.router.tracker;
+        let tracker = &self.client.tracker;
         match self.find_leader(known.route).await {
             Some(leading) if leading.is_serving => tracker.learn(leading.route),
             Some(leading) if leading.is_read_only => tracker.learn_read_only(leading.route),

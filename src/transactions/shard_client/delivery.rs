@@ -82,7 +82,7 @@ impl<'a, 'i> Delivery<'a, 'i> {
     }
 
     pub async fn run(&mut self) -> Result<Executed, Failure> {
-        let mut leaders = self.group.router.tracker.subscribe();
+        let mut leaders = self.group.client.tracker.subscribe();
         // The latest attempt, until its response arrives.
         let mut in_flight = pin!(None);
         loop {
@@ -110,7 +110,7 @@ impl<'a, 'i> Delivery<'a, 'i> {
                     return Err(self.unanswered());
                 }
             } else {
-                self.group.router.tracker.request_search();
+                self.group.client.tracker.request_search();
                 limit = self.shorten_in_outage(limit, began)?;
             }
 
@@ -194,7 +194,7 @@ impl<'a, 'i> Delivery<'a, 'i> {
     /// `None` if the request must be sent again.
     #[inline]
     fn on_result(&mut self, AttemptResult { route, may_have_run_before, response }: AttemptResult) -> Option<Executed> {
-        let router = &self.group.router;
+        let client = &self.group.client;
         match response {
             // The leader may have been deposed, so its reply may be stale. The attempt has changed nothing.
             Some(Response::Unconfirmed(follower, _)) if !self.group.confirms(follower, route) => {
@@ -204,19 +204,19 @@ impl<'a, 'i> Delivery<'a, 'i> {
             Some(Response::Executed(executed) | Response::Unconfirmed(_, executed)) => {
                 // The leader has passed the slot's earlier requests too, so none of them can take effect later.
                 self.has_unsettled_write.store(false, Ordering::Relaxed);
-                router.tracker.count_response();
-                router.note_index(&executed);
+                client.tracker.count_response();
+                client.note_index(&executed);
                 Some(executed)
             }
             // A refusal proves only that this attempt had no effect.
             Some(_) => {
                 self.may_have_run = may_have_run_before;
-                router.tracker.doubt(route);
+                client.tracker.doubt(route);
                 None
             }
             None => {
                 self.may_have_run = true;
-                router.tracker.doubt(route);
+                client.tracker.doubt(route);
                 None
             }
         }
@@ -245,25 +245,25 @@ impl<'a, 'i> Delivery<'a, 'i> {
         if leader.is_serving || self.may_block && self.may_have_written() {
             return None;
         }
-        self.group.router.tracker.read_only_leader()
+        self.group.client.tracker.read_only_leader()
     }
 
     /// `None` if that store has not answered, and there is time for another attempt.
     async fn ask_read_only(&mut self, store: StoreId, limit: Moment) -> Result<Option<Executed>, Failure> {
-        let router = &self.group.router;
+        let client = &self.group.client;
         if self.may_have_written() {
             return Err(Failure::OutcomeUnknown(self.group.describe_read_only("this write may take effect then")));
         }
         self.has_unsettled_write.store(self.follows_write, Ordering::Relaxed);
         // The search for a leader that can write continues while there are requests.
-        router.tracker.request_search();
+        client.tracker.request_search();
         let answer = self.group.ask_read_only(store, self.request.clone(), self.kind == Kind::Read, self.follows_write);
         let answer_limit = self.deadline.unwrap_or(self.served_at + TIMEOUTS_MAX * self.request_timeout());
         if let Ok(Some(executed)) = timeout_at(answer_limit, answer).await {
-            router.note_index(&executed);
+            client.note_index(&executed);
             return Ok(Some(executed));
         }
-        router.tracker.doubt_read_only(store);
+        client.tracker.doubt_read_only(store);
         if now() >= limit { Err(self.unanswered()) } else { Ok(None) }
     }
 }

@@ -5,16 +5,23 @@
 //!
 //! # Why a write runs once, although it may be sent many times
 //!
-//! 1. A slot has one request at a time, with a sequence number that its retries keep
-//!    ([`Attempt`](crate::state::Attempt)).
-//! 2. The leader records that number and the replies in the same Raft entry as the write's changes
-//!    (`state/executor.rs`). So either both are committed, or neither.
-//! 3. A new leader serves only once it has applied all entries of earlier terms (`leadership.rs`). It then finds the
-//!    record of a write that took effect, and returns the recorded replies instead of running the retry.
-//! 4. A request names the leader's term, so a delayed copy cannot run under a later leader.
+//! 1. A slot has one request at a time. `RequestSlot::begin` gives it a sequence number, which its retries keep.
+//! 2. `Executor::execute` records that number and the replies in the same Raft entry as the write's changes. So either
+//!    both are committed, or neither.
+//! 3. An entry has no effect unless it was computed in its own term, on the committed state (`Layers::is_next`). What a
+//!    deposed leader has only executed therefore never takes effect later.
+//! 4. A new leader serves only once it has applied all entries of earlier terms (`RaftReplica::leading_term`). For a
+//!    retry of a write that took effect, `Executor::recorded_replies` then finds the record, and nothing runs.
+//! 5. A delayed copy of a request is harmless. It names its leader's term, and `Group::execute` refuses another one.
+//!    Within the term, `Executor::start` ignores an attempt once it has seen a later one of that slot. That knowledge
+//!    is in memory, so a leader that restarts must win a new term (`Log::with_vote`).
+//! 6. The record outlives the retries, because `Group::confirm_replies` spares the slots that are still pending.
 //!
-//! If no leader answers in time, the client gets an unknown outcome. Even then the write cannot take effect after the
-//! slot's next request, because a leader ignores an attempt once it has seen a later one of that slot.
+//! If no leader answers in time, the client gets an unknown outcome. The write has then run at most once, and cannot
+//! take effect after the slot's next request. A client that sends it again makes a new request.
+//!
+//! All this assumes that committed entries survive. The recovery of a shard that has lost a majority of its replicas
+//! (`lifecycle/recovery.rs`) can lose a write together with its record.
 
 mod delivery;
 mod local_reads;

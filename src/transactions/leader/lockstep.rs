@@ -16,7 +16,7 @@ use tokio::time::timeout;
 const WAIT_MAX: Duration = Duration::from_millis(4);
 
 #[derive(Default)]
-pub struct Rounds(Mutex<Arc<ProposalRound>>);
+pub struct Lockstep(Mutex<Arc<ProposalRound>>);
 
 #[derive(Default)]
 struct ProposalRound {
@@ -26,27 +26,27 @@ struct ProposalRound {
 
 /// One batch's part in a round. If it is dropped, the round ends by its timeout.
 pub(super) struct Participant<'a> {
-    rounds: &'a Rounds,
+    lockstep: &'a Lockstep,
     round: Arc<ProposalRound>,
 }
 
-impl Rounds {
+impl Lockstep {
     pub(super) fn join(&self) -> Participant<'_> {
         let round = lock(&self.0).clone();
         round.uncommitted.fetch_add(1, Ordering::Relaxed);
-        Participant { rounds: self, round }
+        Participant { lockstep: self, round }
     }
 }
 
 impl Participant<'_> {
     /// Call it once the batch has committed.
     pub async fn wait_for_others(self) {
-        let is_current = || Arc::ptr_eq(&lock(&self.rounds.0), &self.round);
+        let is_current = || Arc::ptr_eq(&lock(&self.lockstep.0), &self.round);
         if self.round.uncommitted.fetch_sub(1, Ordering::Relaxed) > 1 && is_current() {
             _ = timeout(WAIT_MAX, self.round.ended.notified()).await;
         }
         if is_current() {
-            *lock(&self.rounds.0) = Arc::default();
+            *lock(&self.lockstep.0) = Arc::default();
             self.round.ended.notify_waiters();
         }
     }

@@ -10,7 +10,7 @@ impl Group {
     /// For a linearizable read on the leader's own node.
     pub(super) fn read_under_lease(&self, request: &LeaderRequest) -> Option<Executed> {
         let executed = self.leader()?.read_now(request)?;
-        self.router.note_index(&executed);
+        self.client.note_index(&executed);
         Some(executed)
     }
 
@@ -19,7 +19,7 @@ impl Group {
         let replica = self.replica()?;
         let machine = replica.machine.clone();
         let index = machine.applied().index()?;
-        if self.is_damaged() || index < self.router.seen_index() || machine.header().is_closed {
+        if self.is_damaged() || index < self.client.seen_index() || machine.header().is_closed {
             return None;
         }
         // No entry may be applied during the read.

@@ -90,7 +90,7 @@ pub struct RequestSlot {
 
 impl Drop for RequestSlot {
     fn drop(&mut self) {
-        lock(&self.group.router.slots).free.push(self.number);
+        lock(&self.group.client.slots).free.push(self.number);
     }
 }
 
@@ -114,7 +114,7 @@ impl RequestSlot {
         let attempt = Attempt { start: group.host.node().start.number, sequence, retry: 0 };
         // This node's replica may be running it.
         group.settings.cancellations.record(group.host.store(), self.number, attempt);
-        let leader = group.router.tracker.known();
+        let leader = group.client.tracker.known();
         if leader.is_serving {
             let empty = LeaderRequest::new(Language::Redis, Bytes::new(), Bytes::new());
             drop(
@@ -148,10 +148,10 @@ impl RequestSlot {
             None => {
                 // Blocked requests could fill the window for good.
                 let bytes = if interrupt.is_some() { 0 } else { request.steps.len() };
-                let router = &group.router;
-                let _window = router.window.acquire_many(bytes.min(router.window_bytes) as u32).await;
+                let client = &group.client;
+                let _window = client.window.acquire_many(bytes.min(client.window_bytes) as u32).await;
                 // A request may exceed its shard's window. All shards share a budget for the excess.
-                let _excess = match bytes.saturating_sub(router.window_bytes) {
+                let _excess = match bytes.saturating_sub(client.window_bytes) {
                     0 => None,
                     excess => group.host.shared.large_requests.acquire_many(excess as u32).await.ok(),
                 };
@@ -190,7 +190,7 @@ impl RequestSlot {
     #[inline]
     fn begin(&self, request: &mut LeaderRequest, kind: Kind) -> Result<bool, Failure> {
         let host = &self.group.host;
-        let mut table = lock(&self.group.router.slots);
+        let mut table = lock(&self.group.client.slots);
         if let Some(Closing { epoch, expires_at }) = table.closing {
             if host.has_reopened_after(epoch) || expires_at <= now() {
                 table.closing = None;
@@ -211,10 +211,10 @@ impl RequestSlot {
     /// Call it once the request has its answer.
     #[inline]
     fn end(&self, was_pending: bool) {
-        let router = &self.group.router;
+        let client = &self.group.client;
         // A read-only leader does not settle the slot's earlier requests.
-        if !was_pending || router.tracker.read_only_leader().is_none() {
-            lock(&router.slots).is_pending[self.number as usize] = false;
+        if !was_pending || client.tracker.read_only_leader().is_none() {
+            lock(&client.slots).is_pending[self.number as usize] = false;
         }
         self.reading.store(0, Ordering::Relaxed);
     }
@@ -234,7 +234,7 @@ impl RequestSlot {
             Outcome::Failed(failure) => {
                 if let Failure::Moved { epoch } = *failure {
                     let expires_at = now() + host.node().config.node.timing.request_timeout();
-                    lock(&group.router.slots).closing = Some(Closing { epoch, expires_at });
+                    lock(&group.client.slots).closing = Some(Closing { epoch, expires_at });
                 }
                 Err(*failure)
             }
@@ -252,7 +252,7 @@ impl RequestSlot {
 
 impl Group {
     pub fn slot(self: &Arc<Group>) -> RequestSlot {
-        let SlotTable { is_pending, free, .. } = &mut *lock(&self.router.slots);
+        let SlotTable { is_pending, free, .. } = &mut *lock(&self.client.slots);
         let number = free.pop().unwrap_or_else(|| {
             is_pending.push(false);
             is_pending.len() as u32 - 1
@@ -287,7 +287,7 @@ impl Group {
         let mut confirmed = 0;
         loop {
             sleep(CONFIRM_INTERVAL).await;
-            let (sequence, pending) = lock(&self.router.slots).snapshot();
+            let (sequence, pending) = lock(&self.client.slots).snapshot();
             if sequence <= confirmed {
                 continue;
             }
