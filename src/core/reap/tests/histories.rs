@@ -100,20 +100,38 @@ proptest! {
 
     #[test]
     fn in_the_end_everything_is_reaped(history in history()) {
-        let mut world = run(&history);
-        world.heal();
-        // The last value may still have to expire before its grace period starts.
-        world.pass(4 * GRACE_MS);
-        for at in 0..OWNERS {
-            // Finish any round that started earlier.
-            let _ = world.reap_to_the_end(at);
-            assert_eq!(world.reap_to_the_end(at), Ok(()));
-        }
-        world.check();
-        for record in (0..OWNERS).filter_map(|at| world.holds(at)) {
-            assert!(!record.object.fades() && record.object.idle_entries() == 0, "{record:?} is left");
-        }
+        assert_everything_is_reaped(run(&history));
     }
+}
+
+fn assert_everything_is_reaped(mut world: World) {
+    world.heal();
+    // A round that started earlier may prune only some primaries, which agree again after anti-entropy.
+    for at in 0..OWNERS {
+        let _ = world.reap_to_the_end(at);
+    }
+    world.heal();
+    // The last value may still have to expire before its grace period starts.
+    world.pass(4 * GRACE_MS);
+    for at in 0..OWNERS {
+        assert_eq!(world.reap_to_the_end(at), Ok(()));
+    }
+    world.check();
+    for record in (0..OWNERS).filter_map(|at| world.holds(at)) {
+        assert!(!record.object.fades() && record.object.idle_entries() == 0, "{record:?} is left");
+    }
+}
+
+#[test]
+fn a_prune_that_anti_entropy_undoes_halfway_is_repeated() {
+    assert_everything_is_reaped(run(&[
+        Event::Read(0),
+        Event::Write { at: 2, context: None, payload: None },
+        Event::Write { at: 0, context: None, payload: Some(0) },
+        Event::Write { at: 0, context: Some(0), payload: Some(451) },
+        Event::ReapToTheEnd { at: 0, is_calm: true },
+        Event::Reap { at: 0, picks: vec![0; 24] },
+    ]));
 }
 
 /// A deterministic sequence of histories.
