@@ -39,6 +39,14 @@ const CATCH_UP_TIME: Duration = Duration::from_secs(1);
 const RETAINED_BYTES_MAX: usize = 64 << 20;
 const CATCHING_UP_BYTES_MIN: usize = 256 << 20;
 
+/// How the leader asks its peers for their status.
+#[derive(Clone, Copy, PartialEq)]
+enum Poll {
+    /// The request also keeps the peer from starting an election.
+    WithHeartbeat,
+    StatusOnly,
+}
+
 pub struct Leadership {
     group: Arc<Group>,
     replica: Arc<RaftReplica>,
@@ -133,7 +141,11 @@ impl Leadership {
                 || mutant!(ReadByDeposedLeader));
 
         if is_due && is_connected {
-            self.send_heartbeats(&situation);
+            self.poll_peers(&situation, Poll::WithHeartbeat);
+        } else if is_due && replica.storage.is_stalled() {
+            // The followers should elect another leader. If their disks have failed too, this one must learn of it,
+            // because only it can serve reads then.
+            self.poll_peers(&situation, Poll::StatusOnly);
         }
         // Raft's own heartbeat carries the commit index, and ends this term if a follower has a later one.
         let differs = |status: &ReplicaStatus| status.term != self.route.term || status.applied.index() < applied;
@@ -230,7 +242,7 @@ impl Leadership {
         }
     }
 
-    fn send_heartbeats(&mut self, situation: &Situation) {
+    fn poll_peers(&mut self, situation: &Situation, poll: Poll) {
         self.heartbeat_at = now() + HEARTBEAT_INTERVAL;
         let stores = BTreeSet::from_iter(members(situation).map(|id| id.store).chain(situation.targets.clone()));
         self.heartbeats.retain(|_, task| task.is_running());
@@ -241,9 +253,10 @@ impl Leadership {
                     |id: &ReplicaId| id.store == store && self.replica.network.peer(*id, |peer| peer.is_reverted);
                 let known = members(situation).chain(situation.observed.get(&store).map(|observed| observed.id));
                 let (purged, reverted) = (self.replica.log.purged(), known.into_iter().find(is_reverted));
-                let heartbeat = Message::Status(Some(Heartbeat { route: self.route, purged, reverted }));
-                let (response, statuses) =
-                    (self.group.host.call(store, heartbeat, STATUS_TIMEOUT), self.statuses.clone());
+                let heartbeat = Heartbeat { route: self.route, purged, reverted };
+                let request = Message::Status((poll == Poll::WithHeartbeat).then_some(heartbeat));
+                let response = self.group.host.call(store, request, STATUS_TIMEOUT);
+                let statuses = self.statuses.clone();
                 let has_news = self.has_news.clone();
                 Task::spawn(async move {
                     let status = response.await.and_then(Response::into_status).and_then(|status| status.replica);

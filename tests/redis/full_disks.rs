@@ -172,3 +172,25 @@ async fn a_read_only_disk_hides_the_write_that_it_has_failed() {
     check_writable(&nodes, false).await;
     assert!(!is_expired || nodes.connect(1).await.last_reply("EXISTS lock").await == "0", "an expired key returned");
 }
+
+#[tokio::test]
+async fn reads_go_on_when_one_write_fails_on_all_disks() {
+    let mut nodes = prepare(3, &[]);
+    if !nodes.cluster.enable_disk_faults_or_skip() {
+        return;
+    }
+    nodes.run_all().await;
+    write_keys(&nodes).await;
+    let leader = nodes.healthy_leader(0).await;
+    let mut redis = nodes.connect(leader).await;
+    for id in nodes.cluster.ids() {
+        nodes.cluster.fail_disk(id, Failing::Write(libc::EROFS)).unwrap();
+    }
+    // The leader's disk fails before a heartbeat has told it about the others.
+    let reply = redis.last_reply("SET after 1").await;
+    assert!(reply.starts_with('-'), "{reply}");
+    for id in nodes.cluster.ids() {
+        until_reply(&nodes, id, "GET large", "old").await;
+    }
+    nodes.cluster.stop_all(Signal::KILL);
+}
