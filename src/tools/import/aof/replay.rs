@@ -21,6 +21,7 @@ use crate::databases::database_of;
 const BATCH_COMMANDS: usize = 2048;
 const BATCH_BYTES: usize = 1 << 20;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const RECORD_MESSAGE: &str = "xidmprecord";
 
 struct Replay<'a> {
     target: &'a dyn Target,
@@ -109,11 +110,29 @@ impl Replay<'_> {
             Role::Data => {
                 match &command[0][..] {
                     b"eval" => self.remember_script(&command[1]),
-                    b"xadd" | b"xtrim" => remove_trim_limit(&mut command),
+                    b"xadd" => return self.add_entry(database, command).await,
+                    b"xtrim" => _ = remove_options(&mut command),
                     _ => postpone_command(&mut command, now_ms()),
                 }
                 self.add(database, command).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Redis logs `XADD IDMP` with the entry's ID, which a client could not send.
+    async fn add_entry(&mut self, database: u32, mut command: Words) -> Result<(), CliError> {
+        let RemovedOptions { idempotency, end } = remove_options(&mut command);
+        let id = command.get(end).cloned().unwrap_or_default();
+        let key = command[1].clone();
+        // Only a repeated message, which has added nothing, is logged without its ID.
+        if !idempotency.is_empty() && id == "*" {
+            return Ok(());
+        }
+        self.add(database, command).await?;
+        // KV derives other message IDs for `IDMPAUTO` than Redis does, so those are of no use.
+        if let [_, producer, message] = &idempotency[..] {
+            self.add(database, vec![RECORD_MESSAGE.into(), key, producer.clone(), message.clone(), id]).await?;
         }
         Ok(())
     }
@@ -166,7 +185,10 @@ impl Replay<'_> {
     async fn run(&self, database: u32, commands: Vec<Words>) -> Result<Vec<Reply>, CliError> {
         let replies = self.target.run(database, commands.clone()).await?;
         for (command, reply) in commands.iter().zip(&replies) {
-            if let Reply::Error(error) = reply {
+            // A message cannot be recorded if its own `XADD` has trimmed it, or while an earlier one is remembered.
+            if let Reply::Error(error) = reply
+                && command[0] != RECORD_MESSAGE
+            {
                 let head = command.iter().take(2).map(|word| word[..word.len().min(128)].escape_ascii().to_string());
                 let head = Vec::from_iter(head).join(" ");
                 return Err(CliError::Usage(format!(
@@ -225,29 +247,39 @@ impl Replay<'_> {
     }
 }
 
-/// Redis logs an approximate trim as an exact one, but keeps its `LIMIT`, which only an approximate one may have.
-fn remove_trim_limit(command: &mut Words) {
+struct RemovedOptions {
+    /// `IDMP` or `IDMPAUTO` with its arguments, if there was one.
+    idempotency: Words,
+    /// The position after the remaining options.
+    end: usize,
+}
+
+/// Removes those options of `XADD` or `XTRIM` that are valid only in an AOF. Redis logs an approximate trim as an exact
+/// one, but keeps its `LIMIT`, which only an approximate one may have.
+fn remove_options(command: &mut Words) -> RemovedOptions {
     let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+    let mut idempotency = vec![];
+    let mut is_approximate = false;
     let mut at = 2;
     while at + 1 < command.len() {
         let word = &command[at];
-        if is(word, "limit") {
+        if is(word, "limit") && is_approximate {
+            at += 2;
+        } else if is(word, "limit") {
             command.drain(at..at + 2);
         } else if is(word, "maxlen") || is(word, "minid") {
-            match &command[at + 1][..] {
-                b"~" => return,
-                b"=" => at += 3,
-                _ => at += 2,
-            }
-        } else if is(word, "idmp") {
-            at += 3;
+            is_approximate = command[at + 1] == "~";
+            at += if is_approximate || command[at + 1] == "=" { 3 } else { 2 };
+        } else if is(word, "idmp") && at + 2 < command.len() {
+            idempotency = command.drain(at..at + 3).collect();
         } else if is(word, "idmpauto") {
-            at += 2;
+            idempotency = command.drain(at..at + 2).collect();
         } else if word.first().is_some_and(u8::is_ascii_alphabetic) {
             at += 1;
         } else {
             // The entry's ID ends the options.
-            return;
+            break;
         }
     }
+    RemovedOptions { idempotency, end: at }
 }

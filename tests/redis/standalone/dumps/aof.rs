@@ -36,6 +36,19 @@ async fn no_key_expires_before_the_last_command() {
 }
 
 #[tokio::test]
+async fn an_idempotent_message_is_added_once() {
+    let mut server = Server::new();
+    // A message expires by the time in its entry's ID.
+    let logged = "XADD s IDMP p 1 9000000000000-0 a b; XADD s IDMPAUTO p MAXLEN 5 9000000000001-0 a b; \
+                  XADD s IDMP p 1 * a b; XADD trimmed IDMP p 1 MAXLEN 0 5-0 a b";
+    fs::write(server.path("appendonly.aof"), commands(logged)).unwrap();
+    let mut redis = server.start(AOF).await;
+    redis.expect("XADD s IDMP p 1 * a b", "9000000000000-0").await;
+    redis.expect("XLEN s", "2").await;
+    redis.expect("XLEN trimmed", "0").await;
+}
+
+#[tokio::test]
 async fn only_the_last_file_may_be_cut() {
     let mut server = Server::new();
     let directory = server.path("appendonlydir");
