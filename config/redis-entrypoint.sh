@@ -13,6 +13,10 @@ redis-server | valkey-server)
         if [ -z "${SKIP_FIX_PERMS:-}" ]; then
             find . -xdev ! -user redis \( -path . -o -name '*.rdb' -o -name '*.aof' -o -path './appendonlydir*' \
                 -o -name '*.kv' -o -path './*.kv/*' \) -exec chown -h redis {} + || true
+            # `appenddirname` may give the folder of the AOF another name.
+            for manifest in ./*/*.manifest; do
+                [ ! -f "$manifest" ] || find "${manifest%/*}" -xdev -maxdepth 1 -exec chown -h redis {} + || true
+            done
         fi
         exec setpriv --reuid=redis --regid=redis --clear-groups --inh-caps=-all "$0" "$@"
     fi

@@ -70,6 +70,8 @@ pub(crate) struct Local {
     pub stands_in_for: Option<StoreId>,
     /// The last replica that could reach the leader while this node could not.
     pub relay: Option<StoreId>,
+    /// See [`Group::initial_version`].
+    pub initial_version: Option<u64>,
     leader: Option<(Arc<Leader>, Leading)>,
 }
 
@@ -127,7 +129,12 @@ impl Group {
 
     pub(crate) fn set_leader(&self, leader: Option<(Arc<Leader>, Leading)>) {
         let route = leader.as_ref().filter(|(_, leading)| leading.is_serving).map(|(leader, _)| leader.route);
-        lock(&self.local).leader = leader;
+        let version = if leader.is_some() { self.applied_version() } else { None };
+        {
+            let mut local = lock(&self.local);
+            local.initial_version = local.initial_version.or(version.map(|(version, _)| version));
+            local.leader = leader;
+        }
         if let Some(route) = route {
             self.client.tracker.learn(route);
         }

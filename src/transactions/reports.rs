@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kv_core::sort::ColdSort;
+use kv_core::sync::lock;
 use kv_node::runtime::env::{Moment, now};
 use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
 use kv_wire::index::PausedIndex;
@@ -45,6 +46,11 @@ impl Group {
     pub fn applied_version(&self) -> Option<(u64, u64)> {
         let header = self.replica()?.machine.header();
         Some((header.version, header.totals.digest))
+    }
+
+    /// The latest version when this node first led the group since its start, and so before it served any write.
+    pub fn initial_version(&self) -> Option<u64> {
+        lock(&self.local).initial_version
     }
 
     /// Returns whether this node's replica has applied every write that was acknowledged before the call.

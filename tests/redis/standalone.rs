@@ -91,6 +91,21 @@ impl Server {
     }
 }
 
+/// Starts three nodes, and returns them with their options. Only the first start of the first has `first_options`.
+async fn grow(options: &str, first_options: &str) -> ([Server; 3], [String; 3]) {
+    let mut servers = [Server::new(), Server::new(), Server::new()];
+    let native = free_addresses(3).unwrap();
+    let joining =
+        [0, 1, 2].map(|index| format!("{options} --kv-listen {} --kv-join {}", native[index], native.join(" ")));
+    servers[0].start(&format!("{options} {first_options} --kv-listen {}", native[0])).await;
+    for index in [1, 2] {
+        servers[index].copy_certificates(&servers[0]);
+        servers[index].start(&joining[index]).await;
+    }
+    servers[0].admin("cluster grow --yes").unwrap();
+    (servers, joining)
+}
+
 #[tokio::test]
 async fn directives_apply_to_every_database_and_follow_changes() {
     let mut server = Server::new();

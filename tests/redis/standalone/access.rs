@@ -9,7 +9,7 @@ use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::{Redis, encode};
 use kv_test_support::wait::until_true;
 
-use super::{Server, output};
+use super::{Server, grow, output};
 
 impl Server {
     async fn start_with_file(&mut self, lines: &[&str]) -> Redis {
@@ -139,6 +139,28 @@ async fn a_blocked_client_gets_nothing_after_its_revocation() {
         admin.expect(&format!("{write}; {length}"), "1").await;
         assert_contains(&blocked.next().await.to_string(), &["NOPERM"]);
     }
+}
+
+#[tokio::test]
+async fn a_restart_in_a_cluster_undoes_no_revocation() {
+    let options = "--databases 1 --requirepass first --user old on nopass --user app on >leaked";
+    let (mut servers, restarts) = grow(options, "").await;
+    let mut redis = Redis::connect(&servers[0].address).await;
+    redis.expect("AUTH first; ACL DELUSER old; ACL SETUSER app resetpass >new", "OK").await;
+    redis.expect("CONFIG SET requirepass second", "OK").await;
+
+    let mut redis = servers[1].start(&format!("{} --user added on nopass", restarts[1])).await;
+    for login in ["AUTH first", "AUTH old any", "AUTH app leaked"] {
+        redis.expect(login, "-WRONGPASS").await;
+    }
+    for login in ["AUTH second", "AUTH added any", "AUTH app new"] {
+        redis.expect(login, "OK").await;
+    }
+    assert_contains(&servers[1].log(), &["files lack: app, old"]);
+
+    // A change of the directives still applies.
+    let mut redis = servers[1].start(&restarts[1].replace("first", "third")).await;
+    redis.expect("AUTH third; ACL USERS", "[app, default]").await;
 }
 
 #[tokio::test]

@@ -36,19 +36,6 @@ async fn groups(redis: &mut Redis) -> usize {
     redis.ask("INFO transactions").await.matches("leader=").count()
 }
 
-/// Starts three nodes. Only the first has `first_options`.
-async fn grow(options: &str, first_options: &str) -> [Server; 3] {
-    let mut servers = [Server::new(), Server::new(), Server::new()];
-    let native = free_addresses(3).unwrap();
-    servers[0].start(&format!("{options} {first_options} --kv-listen {}", native[0])).await;
-    for index in [1, 2] {
-        servers[index].copy_certificates(&servers[0]);
-        servers[index].start(&format!("{options} --kv-listen {} --kv-join {}", native[index], native.join(" "))).await;
-    }
-    servers[0].admin("cluster grow --yes").unwrap();
-    servers
-}
-
 #[tokio::test]
 async fn one_database_can_use_up_maxmemory_for_all() {
     let mut server = Server::new();
@@ -249,7 +236,7 @@ async fn tracking_covers_a_database_that_is_created_later() {
 
 #[tokio::test]
 async fn three_nodes_share_the_limit_and_create_databases_while_one_is_down() {
-    let mut servers = grow(&format!("--maxmemory {LIMIT} --maxmemory-policy allkeys-lru"), "").await;
+    let (mut servers, _) = grow(&format!("--maxmemory {LIMIT} --maxmemory-policy allkeys-lru"), "").await;
     for (database, server) in (1..).zip(&servers) {
         let mut redis = Redis::connect(&server.address).await;
         redis.expect(&format!("SELECT {database}; GET page:0"), "nil").await;
@@ -268,13 +255,20 @@ async fn three_nodes_share_the_limit_and_create_databases_while_one_is_down() {
 #[tokio::test]
 async fn a_new_node_keeps_the_separate_limits_of_an_older_cluster() {
     let options = "--databases 2 --maxmemory 10kb --maxmemory-policy volatile-lru";
-    let servers = grow(options, "--kv-behavior 0.1.6").await;
+    let (mut servers, restarts) = grow(options, "--kv-behavior 0.1.6").await;
     let mut redis = Redis::connect(&servers[2].address).await;
     redis.expect("SETRANGE a 20000 x; SET b 1", "-OOM").await;
     redis.expect("SELECT 1; SET b 1", "OK").await;
     redis.expect("CONFIG GET maxmemory-policy", "[maxmemory-policy, volatile-ttl]").await;
     redis.expect("CONFIG SET maxmemory 10kb maxmemory-policy volatile-lru", "OK").await;
     redis.expect("CONFIG SET maxmemory 20kb", "-ERR").await;
+
+    // After a switch, the first restart of another node leaves the shared limit as it is.
+    let mut redis = servers[0].start(&format!("{} --kv-behavior redis", restarts[0])).await;
+    redis.expect("CONFIG SET maxmemory 1mb", "OK").await;
+    servers[1].start(&restarts[1]).await;
+    until_true("the limit is unchanged", async || info(&mut redis, "maxmemory").await == 1 << 20).await;
+    assert_contains(&log_of(&servers[1]), &["differ from the directives"]);
 }
 
 #[tokio::test]

@@ -190,6 +190,42 @@ async fn another_dump_replaces_only_data_that_was_saved() {
 }
 
 #[tokio::test]
+async fn a_dump_outlives_a_loss_of_its_writes() {
+    let mut server = Server::new();
+    server.start(OPTIONS).await.expect("SET a old; SAVE", "OK").await;
+    // A copy of the same run has the same start number.
+    server.run("cp", "-a dump.kv/data older").unwrap();
+    Redis::connect(&server.address).await.expect("SET a new; SAVE", "OK").await;
+    server.start(OPTIONS).await.expect("SET b 1; SAVE", "OK").await;
+    assert!(server.shut_down("SHUTDOWN").await);
+    assert!(!server.path("dump.rdb.before-loss").exists());
+    let complete = fs::read(server.path("dump.rdb")).unwrap();
+
+    fs::remove_dir_all(server.path("dump.kv/data")).unwrap();
+    fs::rename(server.path("older"), server.path("dump.kv/data")).unwrap();
+    server.start(OPTIONS).await.expect("SET c 1; SAVE; GET a", "old").await;
+    assert!(server.shut_down("SHUTDOWN").await);
+    assert_eq!(fs::read(server.path("dump.rdb.before-loss")).unwrap(), complete);
+
+    fs::rename(server.path("dump.rdb.before-loss"), server.path("dump.rdb")).unwrap();
+    server.start(OPTIONS).await.expect("MGET a b c", "[new, 1, nil]").await;
+}
+
+#[tokio::test]
+async fn a_restore_beyond_maxmemory_can_be_undone() {
+    let mut source = Server::new();
+    source.start(OPTIONS).await.expect("SETRANGE large 20000 x; SAVE", "OK").await;
+    let mut server = Server::new();
+    let options = "--maxmemory 10kb --maxmemory-policy allkeys-lru";
+    server.start(options).await.expect("SET own 1", "OK").await;
+    assert!(server.shut_down("SHUTDOWN").await);
+    fs::rename(source.path("dump.rdb"), server.path("dump.rdb")).unwrap();
+    assert_contains(&server.refusal(options), &["Raise maxmemory", "earlier data"]);
+    fs::remove_file(server.path("dump.rdb")).unwrap();
+    server.start(options).await.expect("KEYS *", "[own]").await;
+}
+
+#[tokio::test]
 async fn a_directory_of_the_last_release_keeps_its_dump_until_it_is_switched() {
     let mut server = Server::new();
     server.start(OPTIONS).await.expect("SET a old; SAVE; SET a new", "OK").await;

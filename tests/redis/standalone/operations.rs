@@ -160,6 +160,9 @@ async fn a_cache_runs_in_a_read_only_directory() {
     let mut redis = server.start_through(&mut read_only("")).await;
     redis.expect("RPUSH jobs a b; LPOP jobs", "a").await;
     assert_contains(&server.logged(), &["in memory only"]);
+    // A stop that was told to save must not discard the only copy.
+    redis.expect("SHUTDOWN SAVE", "-ERR Errors trying to SHUTDOWN").await;
+    redis.expect("LRANGE jobs 0 -1", "[b]").await;
 }
 
 #[test]

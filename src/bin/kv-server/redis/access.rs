@@ -1,23 +1,30 @@
 //! The directives about users and commands.
 //!
-//! Each start stores the users that the `user` lines or the `aclfile` define, and removes those that this node's files
-//! no longer define. Users that were created in another way stay.
+//! Each start of a single node stores the users that the `user` lines or the `aclfile` define, and removes those that
+//! these no longer define. Users that were created in another way stay. A node of a cluster stores only what has changed
+//! in its files, because its restart would otherwise undo a revocation on all nodes.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kv_core::access::Users;
 use kv_core::access::acl::{AclUser, DEFAULT_USER, Parser, Passwords};
 use kv_core::id::NodeId;
+use kv_core::msgpack;
 use kv_node::NodeHandle;
 use kv_node::redis::Feature;
 use kv_node::runtime::env::now;
 use kv_redis::acl::{Definitions, NAME_BYTES_MAX, Settings, define, is_implied, passwords_of, read_file};
 use kv_redis::is_known_in_rules;
 use kv_wire::tree::TreeFailure;
+use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::Result;
+use super::directory::Directory;
 use super::options::{choose, number};
 use super::syntax::Directive;
 
@@ -27,13 +34,43 @@ const ATTEMPT_TIME: Duration = Duration::from_secs(10);
 const CONNECT_TIME: Duration = Duration::from_secs(10);
 const BOTH_SOURCES: &str = "Redis and KV take users from either `user` lines or an aclfile; remove one of them";
 
-#[derive(Default)]
+/// The directory's file with the [`Applied`] definitions.
+pub const APPLIED: &str = "users";
+
+#[derive(Clone, Default)]
 pub struct Options {
     settings: Settings,
     /// The words after each `user`.
     lines: Vec<Vec<String>>,
     /// Only for finding errors early, because later directives can change what the lines mean.
     checked: Definitions,
+}
+
+/// Digests of what this node's files defined when they were last applied.
+#[derive(PartialEq, Default, Serialize, Deserialize)]
+struct Applied {
+    users: BTreeMap<String, u64>,
+    password: u64,
+}
+
+impl Applied {
+    fn of(definitions: &Definitions, parser: &Parser) -> Applied {
+        let users = definitions.iter().map(|(name, user)| (name.clone(), xxh3_64(&msgpack::encode(user))));
+        Applied { users: users.collect(), password: xxh3_64(&msgpack::encode(&parser.configured)) }
+    }
+
+    /// `None` at the first start, and if the file is damaged.
+    fn read(directory: &Directory) -> Result<Option<Applied>> {
+        Ok(directory.read(APPLIED)?.and_then(|text| serde_json::from_str(&text).ok()))
+    }
+
+    /// A failure must not keep a node with a full disk from serving reads.
+    fn write(&self, directory: &Directory) {
+        let text = serde_json::to_string(self).map_err(|error| error.to_string());
+        if let Err(error) = text.and_then(|text| directory.write(APPLIED, &text)) {
+            log::warn!("the next start may apply the configured users again: {error}");
+        }
+    }
 }
 
 impl Options {
@@ -104,17 +141,35 @@ fn parser(options: &super::Options) -> Parser {
     options.access.settings.parser(passwords_of(options.password.as_deref()), is_known_in_rules)
 }
 
-pub fn settings(options: &super::Options) -> Settings {
+pub fn settings(options: &super::Options, directory: &Arc<Directory>) -> Settings {
+    let parser = parser(options);
     // `configure` reports the error.
-    let users = options.access.definitions(&parser(options)).unwrap_or_default();
-    Settings { users, ..options.access.settings.clone() }
+    let users = options.access.definitions(&parser).unwrap_or_default();
+    let own = options.access.clone();
+    let directory = directory.clone();
+    let record = move || {
+        if let Ok(definitions) = own.definitions(&parser) {
+            Applied::of(&definitions, &parser).write(&directory);
+        }
+    };
+    Settings { users, on_file_applied: Some(Arc::new(record)), ..options.access.settings.clone() }
 }
 
 /// Runs after the first load, and before clients are admitted.
-pub async fn configure(options: &super::Options, node: &NodeHandle, _: &kv_client::Builder) -> Result<()> {
-    let definitions = options.access.definitions(&parser(options))?;
+pub async fn configure(options: &super::Options, directory: &Directory, node: &NodeHandle) -> Result<()> {
+    let parser = parser(options);
+    let definitions = options.access.definitions(&parser)?;
+    let defined = Applied::of(&definitions, &parser);
+    let applied = Applied::read(directory)?;
+    let is_in_cluster = !options.join.is_empty() || node.ring.load().ring.members().len() > 1;
     let change = |users: &mut Users| {
-        reconcile(users, &definitions, node.config.node.id, options.password.is_some());
+        let scope = match &applied {
+            _ if !is_in_cluster => Scope::All,
+            Some(applied) => Scope::Changes { from: applied, to: &defined },
+            None if users.acl_users().is_empty() => Scope::All,
+            None => Scope::OpenDefault,
+        };
+        reconcile(users, &definitions, &scope, node.config.node.id, options.password.is_some());
         Ok(())
     };
     let current = node.guard.current_users();
@@ -130,6 +185,18 @@ pub async fn configure(options: &super::Options, node: &NodeHandle, _: &kv_clien
     // A usual start needs no other node.
     if is_changed {
         store(node, &change).await?;
+    }
+    defined.write(directory);
+    let differs = |(name, user): &(&String, &AclUser)| {
+        !wanted.acl_users().get(*name).is_some_and(|stored| stored.has_same_rules(user))
+    };
+    let differing = Vec::from_iter(definitions.iter().filter(differs).map(|(name, _)| name.as_str()));
+    if !differing.is_empty() {
+        log::warn!(
+            "the cluster keeps its later changes of these users, which this node's files lack: {}. With an aclfile, \
+             ACL SAVE updates the file, and ACL LOAD the cluster",
+            differing.join(", ")
+        );
     }
     if !definitions.contains_key(DEFAULT_USER) && wanted.acl_users().contains_key(DEFAULT_USER) {
         log::warn!("the default user has rules that this node's files lack; `kv-cli user remove default` resets it");
@@ -156,22 +223,50 @@ async fn store(node: &NodeHandle, change: &(dyn Fn(&mut Users) -> Result<()> + S
     }
 }
 
-fn reconcile(users: &mut Users, definitions: &Definitions, node: NodeId, has_password: bool) {
+/// Which of the definitions a start applies.
+enum Scope<'a> {
+    All,
+    Changes {
+        from: &'a Applied,
+        to: &'a Applied,
+    },
+    /// A new node may have an outdated copy of the files, so it takes the cluster's users. It must still not admit
+    /// clients that its own rules for the default user keep out.
+    OpenDefault,
+}
+
+fn reconcile(users: &mut Users, definitions: &Definitions, scope: &Scope, node: NodeId, has_password: bool) {
+    let applies_password = match scope {
+        Scope::All => has_password,
+        Scope::Changes { from, to } => has_password && from.password != to.password,
+        Scope::OpenDefault => false,
+    };
     for (name, user) in users.acl_users().clone() {
         if definitions.contains_key(&name) {
             continue;
         }
-        if user.source == Some(node) {
+        let was_defined_here = match scope {
+            Scope::All => user.source == Some(node),
+            Scope::Changes { from, .. } => from.users.contains_key(&name),
+            Scope::OpenDefault => false,
+        };
+        if was_defined_here {
             users.remove(&name);
-        } else if name == DEFAULT_USER && user.source.is_none() && has_password {
+        } else if name == DEFAULT_USER && user.source.is_none() && applies_password {
             // As in Redis, `requirepass` replaces a password that a command has set.
             users.set_acl_user(&name, AclUser { passwords: Passwords::Configured, ..user });
         }
     }
     for (name, user) in definitions {
-        // Nodes with the same files must not rewrite each other's users at every start.
-        let is_current = |stored: &AclUser| stored.source.is_some() && stored.has_same_rules(user);
-        if !users.acl_users().get(name).is_some_and(is_current) {
+        let stored = users.acl_users().get(name);
+        let applies = match scope {
+            Scope::All => true,
+            Scope::Changes { from, to } => from.users.get(name) != to.users.get(name),
+            Scope::OpenDefault => name == DEFAULT_USER && stored.is_none(),
+        };
+        // Nodes with the same files must not rewrite each other's users.
+        let is_current = stored.is_some_and(|stored| stored.source.is_some() && stored.has_same_rules(user));
+        if applies && !is_current {
             users.set_acl_user(name, AclUser { source: Some(node), ..user.clone() });
         }
     }

@@ -19,6 +19,7 @@ use kv_redis::Behavior;
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use tokio::time::sleep;
 
+pub use self::shared::check_size;
 use super::Result;
 use super::directory::Directory;
 use super::options::Options;

@@ -10,7 +10,7 @@
 //! | `dumps.json` | the dumps and AOFs that the store has loaded or written |
 //! | `loading` | exists from before a new store starts until its dump is loaded |
 //! | `replaced`, `replaced.2`, ... | the stores that a later load has replaced |
-//! | `maxmemory`, `notify-keyspace-events` | the values that were last applied to the databases |
+//! | `maxmemory`, `notify-keyspace-events`, `users` | the directives that were last applied to the cluster |
 
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, Write};
@@ -143,9 +143,11 @@ impl Directory {
 
     pub fn read(&self, name: &str) -> Result<Option<String>> {
         let path = self.path.join(name);
-        match fs::read_to_string(&path) {
+        match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            text => text.map(Some).map_err(in_file(&path)),
+            Err(error) => Err(in_file(&path)(error)),
+            // The caller knows what to advise for a damaged file.
+            Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         }
     }
 

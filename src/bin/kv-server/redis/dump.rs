@@ -13,11 +13,11 @@ use kv_redis::Behavior;
 
 use super::directory::{Directory, STORE_RECORD, sync};
 use super::options::Options;
-use super::persistence::files::{Files, unused_name};
+use super::persistence::files::{Files, OUTDATED, unused_name, with_suffix};
 use super::persistence::load::Source;
 use super::persistence::record::{Fingerprint, KnownFile, RECORD, Record};
 use super::persistence::saver::Saver;
-use super::{Result, databases, in_file};
+use super::{Result, access, databases, in_file};
 
 /// While this file exists, no Redis client has been served, so the data directory has only a part of a dump. It holds
 /// the name of the folder with the replaced store, if there is one.
@@ -39,6 +39,7 @@ pub fn prepare(options: &Options, directory: &Directory) -> Result<Dump> {
     let dump = find(options, directory)?;
     if !directory.has_store()? {
         databases::forget_applied(directory)?;
+        directory.remove(access::APPLIED)?;
     }
     directory.prepare(options)?;
     if matches!(dump, Dump::Pending(_) | Dump::Undecided(_)) {
@@ -59,14 +60,13 @@ pub fn find(options: &Options, directory: &Directory) -> Result<Dump> {
     // The directory may have been created or mounted before the first start.
     let has_data = exists && (had_store || !entries(&data).map_err(in_file(&data))?.is_empty());
     let has_lost_data = !exists && had_store;
+    let files = Files::of(options);
     if has_lost_data && options.join.is_empty() && !options.has_new_disk {
+        let advice = dump_advice(options, directory, &files);
         return Err(in_file(&data)(format!(
-            "this node's data is missing. Put it back, or add --new-disk to start without it. To load the last dump \
-             instead, move {} away",
-            directory.path.display()
+            "this node's data is missing. Put it back, or add --new-disk to start without it{advice}"
         )));
     }
-    let files = Files::of(options);
     // After `--new-disk`, a backup is restored, which would not replace the keys of an outdated dump.
     if !has_data && !has_lost_data && !options.has_new_disk && options.join.is_empty() {
         return first_start(options, directory, &files);
@@ -84,6 +84,23 @@ pub fn find(options: &Options, directory: &Directory) -> Result<Dump> {
     record.files = KnownFile::read_all(&files.existing()?)?;
     record.write(directory)?;
     Ok(ignored())
+}
+
+/// How to replace a lost store by its last dump, if there is one.
+fn dump_advice(options: &Options, directory: &Directory, files: &Files) -> String {
+    let store = directory.path.display();
+    let outdated = with_suffix(&files.dump, OUTDATED);
+    if options.behavior == Behavior::Released {
+        // Its dump is from before the first start of KV.
+        String::new()
+    } else if files.dump.exists() {
+        format!(". To load the last dump instead, move {store} away")
+    } else if outdated.exists() {
+        let dump = files.dump.display();
+        format!(". To load the last dump instead, rename {} to {dump}, and move {store} away", outdated.display())
+    } else {
+        String::new()
+    }
 }
 
 fn first_start(options: &Options, directory: &Directory, files: &Files) -> Result<Dump> {
@@ -227,7 +244,15 @@ impl Dump {
         if matches!(source, Source::Aof(_)) && directory.store_starts()? > 1 {
             return Err(in_file(&directory.data())("the node has restarted while it loaded the AOF; remove this data"));
         }
-        let record = source.load(options, directory, node, client, saver).await.map_err(|error| {
+        let load = async {
+            let record = source.load(options, directory, node, client, saver).await?;
+            // Once the marker is gone, a refused start could no longer return to the replaced store.
+            if !replaced.is_empty() {
+                databases::check_size(options, node).await?;
+            }
+            Ok::<_, String>(record)
+        };
+        let record = load.await.map_err(|error| {
             let alternative = match source {
                 _ if !replaced.is_empty() => "To return to KV's earlier data, move the file away.",
                 Source::Dump(_) => {

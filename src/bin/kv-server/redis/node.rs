@@ -102,7 +102,7 @@ fn run_node(settings: Settings, dump: Dump, parts: &Arc<Parts>) -> Result<bool> 
         behavior: options.behavior,
         hides_cluster: options.behavior == Behavior::Redis && !options.expects_cluster(),
         replicas_min: options.replicas_min.into(),
-        access: access::settings(options),
+        access: access::settings(options, &parts.directory),
         persistence: persistence::settings(options, &parts.directory),
         is_protected: options.is_protected,
         parameters: parameters(options),
@@ -273,7 +273,7 @@ impl Server {
         if let Some(behavior) = options.requested_behavior {
             directory.record_behavior(behavior)?;
         }
-        access::configure(options, node, client).await?;
+        access::configure(options, directory, node).await?;
         if let Some(threshold_us) = options.slow_threshold_us {
             node.stats.workload.slow.set_threshold_us(threshold_us);
         }

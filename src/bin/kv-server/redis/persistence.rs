@@ -2,17 +2,19 @@
 //!
 //! The store has the data, and these [`files`] are copies for Redis and for backup jobs. The [`saver`] decides when to
 //! replace them, and the [`writer`] does so. The [`record`] tells them from files that someone else has put there,
-//! which a start may [`load`].
+//! which a start may [`load`]. The [`lineage`] tells when they have writes that the store has lost.
 
 pub mod files;
+mod lineage;
 pub mod load;
 mod output;
 pub mod record;
 pub mod saver;
 mod writer;
 
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::thread;
+use std::{fs, thread};
 
 use kv_cli_runtime::{Exit, block_on, now_ms};
 use kv_import::aof::AofOptions;
@@ -119,7 +121,9 @@ pub fn settings(options: &super::Options, directory: &Directory) -> Settings {
         Settings::new(if is_released { Some(RELEASED) } else { directory.is_in_memory().then_some(IN_MEMORY) });
     let own = &options.persistence;
     let mut state = settings.state();
-    state.last_save_s = now_ms() / 1000;
+    // Redis reports its start. A dump that is never updated must not look that recent.
+    let modified_s = || fs::metadata(options.dir.join(&options.dump)).map_or(0, |file| file.mtime().max(0) as u64);
+    state.last_save_s = if is_released { modified_s() } else { now_ms() / 1000 };
     state.stops_writes = own.stops_writes;
     // Release 0.1.6 reports `appendonly yes` and no save points.
     state.is_aof_enabled = own.is_aof_enabled || is_released;

@@ -240,7 +240,7 @@ pub fn save(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
             }
             Ok(())
         };
-        client.change_users("acl save", &change).await.map(|()| Reply::OK)
+        client.apply_acl_file("acl save", &change).await.map(|()| Reply::OK)
     }))
 }
 

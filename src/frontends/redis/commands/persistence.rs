@@ -15,7 +15,7 @@ use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::store::persistence::{Ending, History, Job, Responder, SavePoint, State};
-use crate::store::standalone::Standalone;
+use crate::store::standalone::{Behavior, Standalone};
 
 const STOPS_WRITES: &str = "stop-writes-on-bgsave-error";
 const ONLY_STANDALONE: &str = "only `kv-server redis` writes dumps. Acknowledged writes are already stored; for a \
@@ -279,7 +279,10 @@ pub fn shutdown(arguments: &mut Arguments, session: &Session) -> CommandResult<T
         client.caller.began("shutdown");
         // The client can learn of a failure only before the stop. The stop saves again if the data changes meanwhile.
         // Release 0.1.6 accepted the option without saving.
-        if saves == Some(true) && !is_forced && server.persistence.refusal.is_none() {
+        if saves == Some(true) && !is_forced && server.behavior != Behavior::Released {
+            if let Some(refusal) = server.persistence.refusal {
+                return Err(CommandError::other(format!("Errors trying to SHUTDOWN: {refusal}")));
+            }
             save_now(&server).await.map_err(|_| CommandError::other("Errors trying to SHUTDOWN. Check logs."))?;
         }
         server.persistence.state().saves_at_stop = saves;

@@ -73,7 +73,7 @@ fn load(session: &Session) -> CommandResult<Task> {
             }
             Ok(())
         };
-        client.change_users("acl load", &change).await.map(|()| Reply::OK)
+        client.apply_acl_file("acl load", &change).await.map(|()| Reply::OK)
     }))
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::access::Digest;
@@ -27,6 +28,8 @@ pub struct Settings {
     pub log_entries_max: Option<usize>,
     /// The users of the configuration. They apply while the node loads, and are stored before it serves.
     pub users: Definitions,
+    /// Called once `ACL LOAD` or `ACL SAVE` has made the cluster's users and the file agree. It blocks.
+    pub on_file_applied: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
 /// The result of `rename-command`: each changed name in lower case, with the command that it now stands for.

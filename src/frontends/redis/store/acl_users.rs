@@ -131,6 +131,19 @@ impl Client {
         }
     }
 
+    /// Like [`Client::change_users`], for a change after which the users agree with the ACL file.
+    pub async fn apply_acl_file(
+        &self,
+        description: &str,
+        change: &(dyn Fn(&mut Users) -> Result<(), String> + Sync),
+    ) -> CommandResult<()> {
+        self.change_users(description, change).await?;
+        if let Some(notify) = self.channel.shared.acl_settings().on_file_applied.clone() {
+            self.workers().run(move || notify()).await;
+        }
+        Ok(())
+    }
+
     /// This connection stays open for its reply. The next command of a deleted user closes it.
     async fn disconnect(&self, user: &str) {
         let inbox = &self.channel.inbox;

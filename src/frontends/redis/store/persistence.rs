@@ -149,7 +149,9 @@ impl State {
         let current = self.position(node);
         let Some(saved) = self.saved else { return current.writes.max(1) };
         let writes = current.writes - saved.writes;
-        if current.keys != saved.keys || current.function_changes != saved.function_changes {
+        // The other nodes may be taking writes that do not reach this one.
+        let is_cut_off = node.ring.load().ring.members().len() > 1 && !node.lease.is_held(node.env.boot_time());
+        if is_cut_off || current.keys != saved.keys || current.function_changes != saved.function_changes {
             writes.max(1)
         } else if current.keys.is_some() {
             0

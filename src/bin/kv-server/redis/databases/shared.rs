@@ -6,7 +6,7 @@ use kv_node::NodeHandle;
 use kv_redis::memory::{databases_in_use, totals};
 use tokio::time::sleep;
 
-use super::{Directory, EVENTS, LIMIT, Options, POLL, Result, apply_if_changed, await_lease, is_shared, set};
+use super::{CHANGING, Directory, EVENTS, LIMIT, Options, POLL, Result, apply_if_changed, await_lease, is_shared, set};
 
 /// Starts the directory's record of a directive, to tell it from that of [separate](super::separate) databases.
 const FOR_ALL: &str = "all";
@@ -14,31 +14,40 @@ const FOR_ALL: &str = "all";
 pub async fn configure(options: &Options, directory: &Directory, node: &NodeHandle, client: &Builder) -> Result<()> {
     let applied = directory.read(LIMIT)?;
     let is_switching = !is_shared(node);
-    let is_first_start = applied.is_none() && !is_switching;
+    let is_first_start = !is_switching && applied.as_deref().is_none_or(is_of_separate_databases);
+    // Such a node has joined, or another one has switched the cluster. `CONFIG SET` may have changed the limit since.
+    let is_in_cluster = !options.join.is_empty() || node.ring.load().ring.members().len() > 1;
+    let keeps_limit = is_first_start && is_in_cluster;
     // Nothing has changed yet if this fails, so the next start checks again.
-    if is_switching || is_first_start && options.join.is_empty() {
+    if is_switching || is_first_start && !keeps_limit {
         check_size(options, node).await?;
     }
+
+    let max_bytes = options.memory.limit();
+    let policy = options.memory.policy.to_string();
+    let limit = [("maxmemory", &*max_bytes), ("maxmemory_policy", &policy)];
     if node.ring.load().buckets.databases().databases_on_demand < options.memory.databases {
         let count = options.memory.databases.to_string();
-        let result = set(&[bucket_of(0)], &[("databases_on_demand", &count)], node, client).await;
+        let mut properties = vec![("databases_on_demand", &*count)];
+        // One change sets both, because a start after an interrupted switch would keep the cluster's limit.
+        if is_switching {
+            properties.extend(limit);
+        }
+        let result = set(&[bucket_of(0)], &properties, node, client).await;
         result.map_err(|error| match is_switching {
             true => format!("cannot switch the databases: {error}. Until then, start with `kv-behavior 0.1.6`"),
             false => format!("cannot add databases: {error}. To do that, start with fewer databases"),
         })?;
     }
-    if let Some(separate) = applied.as_deref().filter(|applied| !applied.starts_with(FOR_ALL)) {
+    if let Some(separate) = applied.as_deref().filter(|applied| is_of_separate_databases(applied)) {
         remove_separate_limits(separate, node, client).await?;
     }
 
-    let max_bytes = options.memory.limit();
-    let policy = options.memory.policy.to_string();
     let set_limit = async {
-        // A node that joins takes the cluster's limit, which `CONFIG SET` may have changed.
-        if is_first_start && (!options.join.is_empty() || has_limit_of(options, node)) {
+        if keeps_limit || (is_first_start || is_switching) && has_limit_of(options, node) {
             return Ok(());
         }
-        set(&[bucket_of(0)], &[("maxmemory", &max_bytes), ("maxmemory_policy", &policy)], node, client).await
+        set(&[bucket_of(0)], &limit, node, client).await
     };
     apply_if_changed(directory, LIMIT, Some(format!("{FOR_ALL} {max_bytes} {policy}")), set_limit).await?;
     log_limits(options, node);
@@ -51,8 +60,12 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
     apply_if_changed(directory, EVENTS, events, set_events).await
 }
 
+fn is_of_separate_databases(record: &str) -> bool {
+    record != CHANGING && !record.starts_with(FOR_ALL)
+}
+
 /// Fails if applying the limit would evict keys that were loaded, or that had room in separate databases.
-async fn check_size(options: &Options, node: &NodeHandle) -> Result<()> {
+pub async fn check_size(options: &Options, node: &NodeHandle) -> Result<()> {
     let max_bytes = options.memory.max_bytes;
     if max_bytes == 0 {
         return Ok(());

@@ -13,6 +13,10 @@ use crate::redis::{Result, in_file};
 
 /// For a file that KV has not written.
 pub const KEPT: &str = ".before-kv";
+/// For a file that the save points can no longer update.
+pub const OUTDATED: &str = ".outdated";
+/// For a file with writes that the store has lost.
+pub const BEFORE_LOSS: &str = ".before-loss";
 const TEMPORARY: &str = ".kv-temp";
 
 #[derive(Clone)]

@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 
+use indicatif::HumanBytes;
 use kv_cli_runtime::{CliError, CliFuture, Interrupt, MAX_IN_FLIGHT, Progress, count};
 use kv_client::Builder;
 use kv_import::aof::{Aof, AofOptions, Target, Words};
@@ -17,6 +18,7 @@ use kv_import::{copy, rdb};
 use kv_node::NodeHandle;
 use kv_node::redis::script_cache::sha1_hex;
 use kv_resp::Reply;
+use kv_storage::disk::free_bytes;
 use tokio::sync::{mpsc, oneshot};
 
 use super::files::Files;
@@ -27,6 +29,7 @@ use crate::redis::directory::Directory;
 use crate::redis::options::Options;
 use crate::redis::{Result, databases};
 
+const INCOMPLETE: &str = "it was not loaded completely; the log names the keys and libraries";
 const LIMITS_ADVICE: &str = "If a value is too large, set proto-max-bulk-len, which allows up to 64 MiB, or `kv-set \
                              limits.object_bytes_max BYTES`.";
 
@@ -102,7 +105,7 @@ impl Source {
         let commands = loop {
             tokio::select! {
                 biased;
-                result = &mut loading => break result?,
+                result = &mut loading => break result.map_err(|error| with_advice(error, directory, node))?,
                 Some(Request { database, commands, done }) = requests.recv() => {
                     _ = done.send(run(database, &commands, node).await);
                 }
@@ -157,18 +160,30 @@ impl Source {
             return Err(error);
         }
         if !report.is_complete || report.tally.failed > 0 || !overview.libraries.is_complete() {
-            let reason = format!("it was not loaded completely; the log names the keys and libraries. {LIMITS_ADVICE}");
-            return Err(CliError::file(path, reason));
+            return Err(CliError::file(path, INCOMPLETE));
         }
         let mut loaded = count(report.tally.keys, "key");
         let mut commands = 0;
         if let Some(aof) = aof {
-            let replayed = aof.replay(target, &used, client).await;
-            commands = replayed.map_err(|error| CliError::Usage(format!("{error}. {LIMITS_ADVICE}")))?;
+            commands = aof.replay(target, &used, client).await?;
             loaded = format!("{loaded} and {}", count(commands, "command"));
         }
         log::info!("loaded {loaded} from {}", path.display());
         Ok(commands)
+    }
+}
+
+fn with_advice(error: String, directory: &Directory, node: &NodeHandle) -> String {
+    let reserved = node.config.node.storage.disk_free_bytes_min;
+    match free_bytes(&directory.path) {
+        Ok(free) if free < reserved => format!(
+            "{error}. The disk has only {} of free space, and KV writes nothing below {}. Free some, or lower that with \
+             `kv-set storage.disk_free_bytes_min BYTES`.",
+            HumanBytes(free),
+            HumanBytes(reserved)
+        ),
+        _ if error.ends_with(INCOMPLETE) || error.contains("limits.") => format!("{error}. {LIMITS_ADVICE}"),
+        _ => error,
     }
 }
 

@@ -10,6 +10,7 @@ use kv_import::libraries;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+use super::lineage::Lineage;
 use crate::redis::directory::{BEHAVIOR, Directory};
 use crate::redis::{Result, in_file};
 
@@ -23,6 +24,8 @@ pub struct Record {
     origin: Option<Stat>,
     /// The data of the last load or save.
     pub data: Option<Fingerprint>,
+    /// That of the last save.
+    pub lineage: Lineage,
     /// The start of the store after which the files had all of its data. Any later start makes this obsolete.
     pub current_after_start: Option<i64>,
     /// Whether the last save has written only the AOF.

@@ -1,13 +1,14 @@
 //! Runs the saves that clients ask for, those of the save points, and the one at a stop.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use indicatif::HumanBytes;
 use kv_cli_runtime::now_ms;
 use kv_client::Builder;
 use kv_core::database::database_of;
+use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::runtime::env::{Moment, now};
 use kv_redis::persistence::{Job, SavePoint, Settings, catch_up};
@@ -15,6 +16,7 @@ use kv_storage::disk::free_bytes;
 use tokio::time::{sleep, timeout};
 
 use super::files::Files;
+use super::lineage::Lineage;
 use super::on_thread;
 use super::output::Pace;
 use super::writer::{Targets, Writer};
@@ -37,6 +39,8 @@ pub struct Saver<'a> {
     settings: &'a Settings,
     node: NodeHandle,
     writer: Arc<Writer>,
+    /// That of the files.
+    lineage: Mutex<Lineage>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,7 +75,7 @@ impl<'a> Saver<'a> {
             moves,
             busy: Default::default(),
         };
-        Saver { settings, node: node.clone(), writer: writer.into() }
+        Saver { settings, node: node.clone(), writer: writer.into(), lineage: Mutex::default() }
     }
 
     /// Lets the count of changes continue from the last load or save. Call it before clients are admitted.
@@ -82,6 +86,7 @@ impl<'a> Saver<'a> {
         position.keys = record.data.map(|data| data.keys);
         state.saved = (record.data.is_some() && !record.is_dump_outdated).then_some(position);
         state.aof.bytes = record.find(&self.writer.files.single_aof).map_or(0, |aof| aof.bytes());
+        *lock(&self.lineage) = record.lineage;
         // An in-process restart has cancelled it.
         state.running = None;
         if self.settings.refusal.is_none() {
@@ -111,6 +116,11 @@ impl<'a> Saver<'a> {
                 }
                 None if self.is_due(&schedule) => self.save(self.targets(false), Trigger::SavePoint).await,
                 None => {
+                    // New writes and a restart would hide the loss from a later save. Without a lease, the ring may
+                    // merely lack the newest databases.
+                    if self.node.lease.is_held(self.node.env.boot_time()) {
+                        _ = self.keep_files_after_loss().await.inspect_err(|error| log::error!("{error}"));
+                    }
                     _ = timeout(CHECK_INTERVAL, self.settings.has_job.notified()).await;
                     continue;
                 }
@@ -166,6 +176,11 @@ impl<'a> Saver<'a> {
 
     async fn write(&self, targets: Targets, trigger: Trigger) -> Result<u64> {
         let writer = self.writer.clone();
+        // This waits for the leaders, which know whether writes were lost.
+        let keys = self.keys_digest().await;
+        let position = self.settings.state().position(&self.node);
+        let lineage = Lineage::read(&self.node);
+        self.keep_files_after_loss().await?;
         let is_periodic = trigger == Trigger::SavePoint;
         if let Err(reason) = self.check_size(is_periodic).await {
             if is_periodic {
@@ -173,13 +188,24 @@ impl<'a> Saver<'a> {
             }
             return Err(reason);
         }
-        let keys = self.keys_digest().await;
-        let position = self.settings.state().position(&self.node);
         let pace = if trigger == Trigger::Stop { Pace::Full } else { Pace::Background };
-        let bytes = on_thread(async move || writer.save(keys, targets, pace).await).await?;
+        let recorded = lineage.clone();
+        let bytes = on_thread(async move || writer.save(keys, recorded, targets, pace).await).await?;
+        *lock(&self.lineage) = lineage;
         self.settings.state().saved = Some(position);
         self.warn_of_hidden_databases().await;
         Ok(bytes)
+    }
+
+    async fn keep_files_after_loss(&self) -> Result<()> {
+        if self.settings.refusal.is_some() || !lock(&self.lineage).has_lost_writes(&self.node) {
+            return Ok(());
+        }
+        let writer = self.writer.clone();
+        on_thread(async move || writer.keep_after_loss().await).await?;
+        *lock(&self.lineage) = Lineage::default();
+        self.settings.state().saved = None;
+        Ok(())
     }
 
     /// A restore or a lower value of `databases` can leave keys in a database that no client can select.
@@ -278,12 +304,15 @@ impl<'a> Saver<'a> {
             log::warn!("a node of a cluster saves no dump when it stops; for a current one, use SHUTDOWN SAVE");
         }
         let keys = self.keys_digest().await;
+        self.keep_files_after_loss().await?;
         let writer = self.writer.clone();
         let is_unchanged = on_thread(async move || writer.is_unchanged(keys).await).await.unwrap_or(false);
         let is_saved = is_unchanged && self.writer.has_own_files(has_aof).unwrap_or(false);
         if is_wanted && !is_saved {
             self.save(targets, Trigger::Stop).await.map_err(|error| {
-                format!("the dump was not updated: {error}. KV has all data, but Redis would start with older data")
+                format!(
+                    "the dump was not updated: {error}. The store is unaffected, but Redis would start with older data"
+                )
             })?;
         }
         if is_final && keys.is_some() && (is_wanted || is_unchanged) {

@@ -15,12 +15,11 @@ use kv_import::export::rdb::{RdbBody, RdbExport, Version};
 use tokio::sync::{Mutex, RwLock};
 
 use super::files::{self, Files};
+use super::lineage::Lineage;
 use super::output::{Output, Pace, copy};
 use super::record::{Fingerprint, KnownFile, Record};
 use crate::redis::directory::Directory;
 use crate::redis::{Result, in_file};
-
-const OUTDATED: &str = ".outdated";
 
 /// The files that a save replaces.
 #[derive(Clone, Copy)]
@@ -44,14 +43,14 @@ pub struct Writer {
 
 impl Writer {
     /// `keys` must have been read before the call, so that a concurrent write counts as unsaved. Returns the size.
-    pub async fn save(&self, keys: Option<u64>, targets: Targets, pace: Pace) -> Result<u64> {
+    pub async fn save(&self, keys: Option<u64>, lineage: Lineage, targets: Targets, pace: Pace) -> Result<u64> {
         let _busy = self.busy.lock().await;
-        let result = self.replace_files(keys, targets, pace).await;
+        let result = self.replace_files(keys, lineage, targets, pace).await;
         self.files.remove_temporary(targets.aof);
         result
     }
 
-    async fn replace_files(&self, keys: Option<u64>, wanted: Targets, pace: Pace) -> Result<u64> {
+    async fn replace_files(&self, keys: Option<u64>, lineage: Lineage, wanted: Targets, pace: Pace) -> Result<u64> {
         let Files { dump, single_aof, .. } = &self.files;
         let mut record = self.record()?;
         let new_dump = files::temporary(dump);
@@ -75,6 +74,7 @@ impl Writer {
             bytes = known.bytes();
             record.files.push(known);
         }
+        record.lineage = lineage;
         record.write(&self.directory)?;
         for target in targets {
             if files::exists(target)? && !record.is_written_by(target, &self.store) {
@@ -168,7 +168,7 @@ impl Writer {
                 continue;
             }
             let aside = match record.is_written_by(path, &self.store) {
-                true => files::with_suffix(path, OUTDATED),
+                true => files::with_suffix(path, files::OUTDATED),
                 false => files::unused_name(path, files::KEPT),
             };
             fs::rename(path, &aside).map_err(in_file(path))?;
@@ -179,6 +179,28 @@ impl Writer {
         }
         self.files.sync()?;
         record.forget_all_but(&self.files.existing()?);
+        record.write(&self.directory)
+    }
+
+    /// Renames the files, so that no save replaces them, and so that putting one back counts as a restore.
+    pub async fn keep_after_loss(&self) -> Result<()> {
+        let _busy = self.busy.lock().await;
+        let mut record = self.record()?;
+        for path in [&self.files.dump, &self.files.single_aof] {
+            if record.is_written_by(path, &self.store) {
+                let kept = files::unused_name(path, files::BEFORE_LOSS);
+                fs::rename(path, &kept).map_err(in_file(path))?;
+                log::warn!(
+                    "the store may have lost writes that its last save has, so that file is now {}. To add its keys, \
+                     run `kv-cli import` on it",
+                    kept.display()
+                );
+            }
+        }
+        self.files.sync()?;
+        record.forget_all_but(&self.files.existing()?);
+        record.lineage = Lineage::default();
+        record.data = None;
         record.write(&self.directory)
     }
 

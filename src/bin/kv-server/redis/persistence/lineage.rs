@@ -1,0 +1,61 @@
+//! Notices that the store has lost writes which its last dump has.
+//!
+//! That follows a salvage, an accepted loss, or the return of the data directory to an older copy. The dump is then the
+//! best copy of those writes, and the next save must not replace it.
+
+use kv_core::database::database_of;
+use kv_core::shard::Shard;
+use kv_node::NodeHandle;
+use kv_transactions::{Group, Transactions};
+use serde::{Deserialize, Serialize};
+
+/// The state of the databases before a save, so the dump has at least that.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Lineage {
+    groups: Vec<GroupState>,
+    /// Whether this run of the node has read it. Only an earlier run's version can exceed an initial one by a loss.
+    #[serde(skip)]
+    is_of_this_run: bool,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct GroupState {
+    id: u64,
+    generation: u32,
+    /// Zero if the node does not know it.
+    version: u64,
+}
+
+impl Lineage {
+    pub fn read(node: &NodeHandle) -> Lineage {
+        let groups = read_groups(node, |group| group.applied_version().map(|(version, _)| version));
+        Lineage { groups, is_of_this_run: true }
+    }
+
+    pub fn has_lost_writes(&self, node: &NodeHandle) -> bool {
+        let mut current = read_groups(node, |group| Some(group.initial_version().unwrap_or(u64::MAX)));
+        current.sort_unstable_by_key(|group| group.id);
+        self.groups.iter().any(|saved| {
+            let Ok(index) = current.binary_search_by_key(&saved.id, |group| group.id) else { return true };
+            let is_older = !self.is_of_this_run && current[index].version < saved.version;
+            // A recovery that may lose writes starts a new generation.
+            is_older || current[index].generation != saved.generation
+        })
+    }
+}
+
+fn read_groups(node: &NodeHandle, version_of: impl Fn(&Group) -> Option<u64>) -> Vec<GroupState> {
+    let view = node.ring.load();
+    let mut states = vec![];
+    for (bucket, specs) in view.buckets.groups() {
+        if database_of(bucket.as_bytes()).is_none() {
+            continue;
+        }
+        for (shard, spec) in Shard::all(specs).zip(specs) {
+            let group = Transactions::of(node).and_then(|all| all.group(bucket.as_bytes(), shard));
+            let version = group.ok().and_then(|group| version_of(&group)).unwrap_or(0);
+            states.push(GroupState { id: spec.group.id, generation: spec.group.generation, version });
+        }
+    }
+    states
+}
