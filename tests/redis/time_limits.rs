@@ -177,10 +177,21 @@ async fn a_client_that_closes_its_sending_side_gets_all_replies_but_no_endless_r
             stream.shutdown().await.unwrap();
             let mut replies = String::new();
             stream.read_to_string(&mut replies).await.unwrap();
-            assert!(replies.starts_with("+OK\r\n+OK\r\n-ERR the read was stopped"), "{replies}");
+            // A read that travels with a write ends only at its time limit.
+            assert!(replies.starts_with("+OK\r\n+OK\r\n-ERR") && replies.contains("was stopped"), "{replies}");
             assert!(replies.ends_with("\r\n:2\r\n"), "{replies}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_command_that_is_stopped_does_not_fail_the_rest_of_its_pipeline() {
+    let nodes = start(300).await;
+    let redis = &mut nodes.connect_to(1, 1).await;
+    store_documents(redis).await;
+    let replies = redis.pipeline(&[endless_read("a "), "INCR n".into()]).await;
+    assert!(replies[0].to_string().contains("was stopped"), "{}", replies[0]);
+    assert_eq!(replies[1].to_string(), "1");
 }
 
 #[tokio::test]

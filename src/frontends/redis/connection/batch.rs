@@ -191,9 +191,11 @@ async fn execute_forwarded(jobs: &[QueuedCommand]) -> Vec<Reply> {
         Ok(replies) if !replies.is_empty() => return replies,
         result => result.err().unwrap_or_else(unexpected_answer),
     };
-    // A refusal concerns the first command. After a timeout, the others would each wait as long again.
+    // A refusal concerns the first command, also one at its time limit. After a wait for the leader, the others would
+    // each wait as long again.
     let was_slow = began.elapsed() >= jobs[0].client.node().config.node.timing.request_timeout();
-    let count = if failure.outcome_unknown() || was_slow { jobs.len() } else { 1 };
+    let has_waited = was_slow && !matches!(failure, Failure::Invalid(_));
+    let count = if failure.outcome_unknown() || has_waited { jobs.len() } else { 1 };
     vec![failure_reply(failure); count]
 }
 
