@@ -159,7 +159,18 @@ async fn a_restart_in_a_cluster_undoes_no_revocation() {
     assert_contains(&servers[1].log(), &["files lack: app, old"]);
 
     // A change of the directives still applies.
-    let mut redis = servers[1].start(&restarts[1].replace("first", "third")).await;
+    let edited = restarts[1].replace("first", "third").replace(">leaked", ">leaked +ping");
+    let mut redis = servers[1].start(&format!("{edited} --user added off")).await;
+    redis.expect("AUTH third; ACL USERS", "[added, app, default]").await;
+    redis.expect("AUTH added any", "-WRONGPASS").await;
+    // The other rules of an edited line, and the other nodes' directives, stay revoked.
+    let mut other = Redis::connect(&servers[2].address).await;
+    until_true("the change has arrived", async || other.ask("AUTH third").await == "OK").await;
+    for login in ["AUTH first", "AUTH app leaked"] {
+        other.expect(login, "-WRONGPASS").await;
+    }
+
+    let mut redis = servers[1].start(&edited).await;
     redis.expect("AUTH third; ACL USERS", "[app, default]").await;
 }
 

@@ -37,6 +37,16 @@ async fn groups(redis: &mut Redis) -> usize {
 }
 
 #[tokio::test]
+async fn a_changed_policy_leaves_a_raised_limit() {
+    let mut server = Server::new();
+    let mut redis = server.start("--maxmemory 10kb --maxmemory-policy allkeys-lru").await;
+    redis.expect("CONFIG SET maxmemory 1mb", "OK").await;
+    let mut redis = server.start("--maxmemory 10kb --maxmemory-policy volatile-lru").await;
+    redis.expect("CONFIG GET maxmemory-policy", "[maxmemory-policy, volatile-lru]").await;
+    assert_eq!(info(&mut redis, "maxmemory").await, 1 << 20);
+}
+
+#[tokio::test]
 async fn one_database_can_use_up_maxmemory_for_all() {
     let mut server = Server::new();
     let mut redis = server.start("--maxmemory 10kb").await;

@@ -203,12 +203,40 @@ async fn a_dump_outlives_a_loss_of_its_writes() {
 
     fs::remove_dir_all(server.path("dump.kv/data")).unwrap();
     fs::rename(server.path("older"), server.path("dump.kv/data")).unwrap();
-    server.start(OPTIONS).await.expect("SET c 1; SAVE; GET a", "old").await;
+    let mut redis = server.start(OPTIONS).await;
+    assert!(server.path("dump.rdb.before-loss").exists(), "a write and a kill could hide the loss");
+    redis.expect("SET c 1; SAVE; GET a", "old").await;
     assert!(server.shut_down("SHUTDOWN").await);
     assert_eq!(fs::read(server.path("dump.rdb.before-loss")).unwrap(), complete);
 
     fs::rename(server.path("dump.rdb.before-loss"), server.path("dump.rdb")).unwrap();
     server.start(OPTIONS).await.expect("MGET a b c", "[new, 1, nil]").await;
+}
+
+#[tokio::test]
+async fn a_dump_outlives_a_loss_of_its_functions() {
+    let mut server = Server::new();
+    let library = "#!lua name=library\nredis.register_function('f', function() return 1 end)";
+    let mut redis = server.start(OPTIONS).await;
+    redis.expect(&format!("FUNCTION LOAD \"{library}\""), "library").await;
+    redis.expect("FCALL f 0", "1").await;
+    assert!(server.shut_down("SHUTDOWN SAVE").await);
+    let complete = fs::read(server.path("dump.rdb")).unwrap();
+
+    fs::write(server.path("dump.kv/data/coordination.redb"), "").unwrap();
+    server.run(built("kv-server"), "salvage --config dump.kv/node.toml --yes").unwrap();
+    server.start(OPTIONS).await.expect("SAVE", "OK").await;
+    assert_eq!(fs::read(server.path("dump.rdb.before-loss")).unwrap(), complete);
+}
+
+#[tokio::test]
+async fn a_missing_record_of_the_behavior_does_not_end_the_saves() {
+    let mut server = Server::new();
+    server.start(OPTIONS).await;
+    assert!(server.shut_down("SHUTDOWN SAVE").await);
+    fs::remove_file(server.path("dump.kv/behavior")).unwrap();
+    assert_contains(&server.refusal(OPTIONS), &["missing", "kv-behavior redis"]);
+    server.start(&format!("{OPTIONS} --kv-behavior redis")).await.expect("SAVE", "OK").await;
 }
 
 #[tokio::test]

@@ -1,8 +1,9 @@
 //! The directives about users and commands.
 //!
 //! Each start of a single node stores the users that the `user` lines or the `aclfile` define, and removes those that
-//! these no longer define. Users that were created in another way stay. A node of a cluster stores only what has changed
-//! in its files, because its restart would otherwise undo a revocation on all nodes.
+//! these no longer define. Users that were created in another way stay. A node of a cluster stores only what has
+//! changed in its files, and only where the cluster has made no other change, because its restart would otherwise undo
+//! a revocation on all nodes.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -55,7 +56,7 @@ struct Applied {
 
 impl Applied {
     fn of(definitions: &Definitions, parser: &Parser) -> Applied {
-        let users = definitions.iter().map(|(name, user)| (name.clone(), xxh3_64(&msgpack::encode(user))));
+        let users = definitions.iter().map(|(name, user)| (name.clone(), digest_of(user)));
         Applied { users: users.collect(), password: xxh3_64(&msgpack::encode(&parser.configured)) }
     }
 
@@ -71,6 +72,10 @@ impl Applied {
             log::warn!("the next start may apply the configured users again: {error}");
         }
     }
+}
+
+fn digest_of(user: &AclUser) -> u64 {
+    xxh3_64(&msgpack::encode(&AclUser { id: Default::default(), source: None, ..user.clone() }))
 }
 
 impl Options {
@@ -169,7 +174,8 @@ pub async fn configure(options: &super::Options, directory: &Directory, node: &N
             None if users.acl_users().is_empty() => Scope::All,
             None => Scope::OpenDefault,
         };
-        reconcile(users, &definitions, &scope, node.config.node.id, options.password.is_some());
+        let password = options.password.is_some().then_some(&parser.configured);
+        reconcile(users, &definitions, &scope, node.config.node.id, password);
         Ok(())
     };
     let current = node.guard.current_users();
@@ -194,11 +200,13 @@ pub async fn configure(options: &super::Options, directory: &Directory, node: &N
     if !differing.is_empty() {
         log::warn!(
             "the cluster keeps its later changes of these users, which this node's files lack: {}. With an aclfile, \
-             ACL SAVE updates the file, and ACL LOAD the cluster",
+             ACL SAVE updates the file, and ACL LOAD the cluster. Otherwise use ACL SETUSER",
             differing.join(", ")
         );
     }
-    if !definitions.contains_key(DEFAULT_USER) && wanted.acl_users().contains_key(DEFAULT_USER) {
+    let agrees = |user: &AclUser| user.passwords == parser.configured && is_implied(DEFAULT_USER, user, &parser);
+    let has_other_rules = wanted.acl_users().get(DEFAULT_USER).is_some_and(|user| !agrees(user));
+    if has_other_rules && !definitions.contains_key(DEFAULT_USER) {
         log::warn!("the default user has rules that this node's files lack; `kv-cli user remove default` resets it");
     }
     Ok(())
@@ -235,11 +243,12 @@ enum Scope<'a> {
     OpenDefault,
 }
 
-fn reconcile(users: &mut Users, definitions: &Definitions, scope: &Scope, node: NodeId, has_password: bool) {
-    let applies_password = match scope {
-        Scope::All => has_password,
-        Scope::Changes { from, to } => has_password && from.password != to.password,
-        Scope::OpenDefault => false,
+fn reconcile(users: &mut Users, definitions: &Definitions, scope: &Scope, node: NodeId, password: Option<&Passwords>) {
+    let new_password = match scope {
+        Scope::All => password.map(|_| Passwords::Configured),
+        // `Configured` would return the other nodes to their own `requirepass`, which may have been revoked.
+        Scope::Changes { from, to } => password.filter(|_| from.password != to.password).cloned(),
+        Scope::OpenDefault => None,
     };
     for (name, user) in users.acl_users().clone() {
         if definitions.contains_key(&name) {
@@ -252,16 +261,24 @@ fn reconcile(users: &mut Users, definitions: &Definitions, scope: &Scope, node: 
         };
         if was_defined_here {
             users.remove(&name);
-        } else if name == DEFAULT_USER && user.source.is_none() && applies_password {
+        } else if let Some(passwords) = new_password.clone()
+            && name == DEFAULT_USER
+            && user.source.is_none()
+            && user.passwords != Passwords::Configured
+        {
             // As in Redis, `requirepass` replaces a password that a command has set.
-            users.set_acl_user(&name, AclUser { passwords: Passwords::Configured, ..user });
+            users.set_acl_user(&name, AclUser { passwords, ..user });
         }
     }
     for (name, user) in definitions {
         let stored = users.acl_users().get(name);
         let applies = match scope {
             Scope::All => true,
-            Scope::Changes { from, to } => from.users.get(name) != to.users.get(name),
+            Scope::Changes { from, to } => {
+                let earlier = from.users.get(name).copied();
+                // The rest of an edited line may be older than what the cluster has.
+                to.users.get(name).copied() != earlier && stored.map(digest_of) == earlier
+            }
             Scope::OpenDefault => name == DEFAULT_USER && stored.is_none(),
         };
         // Nodes with the same files must not rewrite each other's users.

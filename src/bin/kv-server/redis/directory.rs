@@ -26,6 +26,7 @@ use tempfile::{NamedTempFile, TempDir};
 use toml::toml;
 
 use super::options::{BEHAVIORS, Options, choose};
+use super::persistence::record::has_saved;
 use super::{Result, in_file, memory};
 
 pub const STORE_RECORD: &str = "data.store.toml";
@@ -84,6 +85,9 @@ impl Directory {
             (None, Some(text)) => choose(text.trim(), &BEHAVIORS)
                 .map_err(|_| in_file(&self.path.join(BEHAVIOR))("it is damaged; start once with kv-behavior"))?,
             (None, None) if is_new => Behavior::Redis,
+            (None, None) if has_saved(self) => {
+                return Err(in_file(&self.path.join(BEHAVIOR))("it is missing; start once with `kv-behavior redis`"));
+            }
             (None, None) => Behavior::Released,
         };
         if is_new {

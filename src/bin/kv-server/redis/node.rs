@@ -207,6 +207,9 @@ impl Server {
         self.configure(&node, &client).await?;
         let saver = self.saver(&node, client);
         saver.resume()?;
+        if let Err(error) = saver.check_for_loss().await {
+            log::error!("cannot compare the store with its last dump: {error}");
+        }
         let _serving = self.serving.subscribe();
         prepared.send_replace(Some(node.clone()));
         process.report_ready();

@@ -47,7 +47,13 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
         if keeps_limit || (is_first_start || is_switching) && has_limit_of(options, node) {
             return Ok(());
         }
-        set(&[bucket_of(0)], &limit, node, client).await
+        // An unchanged directive must not undo a `CONFIG SET`.
+        let earlier = Vec::from_iter(applied.iter().filter(|_| !is_switching).flat_map(|record| record.split(' ')));
+        let mut changed = limit.to_vec();
+        if let [FOR_ALL, ref values @ ..] = earlier[..] {
+            changed.retain(|(_, value)| !values.contains(value));
+        }
+        set(&[bucket_of(0)], &changed, node, client).await
     };
     apply_if_changed(directory, LIMIT, Some(format!("{FOR_ALL} {max_bytes} {policy}")), set_limit).await?;
     log_limits(options, node);

@@ -32,6 +32,10 @@ impl Lineage {
         Lineage { groups, is_of_this_run: true }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
     pub fn has_lost_writes(&self, node: &NodeHandle) -> bool {
         let mut current = read_groups(node, |group| Some(group.initial_version().unwrap_or(u64::MAX)));
         current.sort_unstable_by_key(|group| group.id);

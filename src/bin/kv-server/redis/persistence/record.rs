@@ -102,6 +102,12 @@ impl Record {
     }
 }
 
+/// Whether the directory is known to have saved, which one of release 0.1.6 never does.
+pub fn has_saved(directory: &Directory) -> bool {
+    let record = Record::read(directory).ok().flatten();
+    record.is_some_and(|record| record.files.iter().any(|known| known.writer.is_some()))
+}
+
 fn origin(directory: &Directory) -> Option<Stat> {
     Stat::of(&directory.path.join(BEHAVIOR)).ok()
 }
@@ -143,6 +149,10 @@ impl Stat {
 }
 
 impl Fingerprint {
+    pub fn has_libraries(&self) -> bool {
+        self.libraries != 0
+    }
+
     /// `keys` is from the node's [`Position`](kv_redis::persistence::Position).
     pub async fn read(keys: Option<u64>, client: &Builder) -> Result<Option<Fingerprint>> {
         let Some(keys) = keys else { return Ok(None) };

@@ -34,6 +34,8 @@ const PERIODIC_BYTES_MAX: u64 = 4 << 30;
 const KEY_OVERHEAD_BYTES: u64 = 24;
 /// How long the databases may take to elect their leaders after a start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// A damaged database must not keep clients from the others for longer.
+const LOSS_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct Saver<'a> {
     settings: &'a Settings,
@@ -91,6 +93,21 @@ impl<'a> Saver<'a> {
         state.running = None;
         if self.settings.refusal.is_none() {
             self.writer.files.remove_temporary(state.is_aof_enabled);
+        }
+        Ok(())
+    }
+
+    /// Call it before clients are admitted: their writes and a kill would hide a loss from the next start.
+    pub async fn check_for_loss(&self) -> Result<()> {
+        if self.settings.refusal.is_some() || lock(&self.lineage).is_empty() {
+            return Ok(());
+        }
+        let Ok(keys @ Some(_)) = timeout(LOSS_CHECK_TIMEOUT, self.await_keys_digest()).await else { return Ok(()) };
+        self.keep_files_after_loss().await?;
+        let writer = self.writer.clone();
+        let check = on_thread(async move || writer.has_lost_functions(keys).await);
+        if timeout(LOSS_CHECK_TIMEOUT, check).await.unwrap_or(Ok(false))? {
+            self.keep_files().await?;
         }
         Ok(())
     }
@@ -201,6 +218,10 @@ impl<'a> Saver<'a> {
         if self.settings.refusal.is_some() || !lock(&self.lineage).has_lost_writes(&self.node) {
             return Ok(());
         }
+        self.keep_files().await
+    }
+
+    async fn keep_files(&self) -> Result<()> {
         let writer = self.writer.clone();
         on_thread(async move || writer.keep_after_loss().await).await?;
         *lock(&self.lineage) = Lineage::default();

@@ -138,6 +138,14 @@ impl Writer {
         Ok(data.is_some() && data == self.record()?.data)
     }
 
+    /// Whether all functions of the last save are gone, as after a salvage of the coordination service, which has them.
+    pub async fn has_lost_functions(&self, keys: Option<u64>) -> Result<bool> {
+        if !self.record()?.data.is_some_and(|saved| saved.has_libraries()) {
+            return Ok(false);
+        }
+        Ok(Fingerprint::read(keys, &self.client).await?.is_some_and(|current| !current.has_libraries()))
+    }
+
     /// Whether the files that Redis would load are those of the last save.
     pub fn has_own_files(&self, with_aof: bool) -> Result<bool> {
         let record = self.record()?;
