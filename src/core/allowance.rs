@@ -49,6 +49,7 @@ pub fn within<T>(units: usize, work: impl FnOnce() -> T) -> Option<T> {
 }
 
 /// Whether the caller runs [`within`] an allowance.
+#[inline]
 pub fn is_limited() -> bool {
     LEFT.get().is_some()
 }
@@ -57,11 +58,17 @@ pub fn is_limited() -> bool {
 ///
 /// # Errors
 /// If the allowance or a time limit is exceeded. Like an unreadable page, that fails a whole program.
+#[inline]
 pub fn spend(cost: usize) -> PageResult<()> {
     let Some(left) = LEFT.get() else { return spend_time(cost) };
     let left = left.saturating_sub(cost);
     LEFT.set(Some(left));
-    if left == 0 { Err(PageError::Unreadable("the work is too long for an event loop".into())) } else { Ok(()) }
+    if left == 0 { Err(exceeded()) } else { Ok(()) }
+}
+
+#[cold]
+fn exceeded() -> PageError {
+    PageError::Unreadable("the work is too long for an event loop".into())
 }
 
 /// Like [`spend`], for a part of some work that the allowance has paid for in advance.

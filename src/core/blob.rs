@@ -71,6 +71,23 @@ pub fn compact(length: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
     }
 }
 
+/// Like [`compact`], for the concatenation of `parts`.
+#[inline]
+pub fn concat<const PARTS: usize>(parts: [&[u8]; PARTS]) -> Bytes {
+    let length = parts.iter().map(|part| part.len()).sum();
+    if length > COMPACT_BYTES_MAX {
+        return parts.concat().into();
+    }
+    compact(length, |mut room| {
+        // glibc's `memcpy` is slow for the dangling address of an empty slice.
+        for part in parts.into_iter().filter(|part| !part.is_empty()) {
+            let (filled, rest) = room.split_at_mut(part.len());
+            filled.copy_from_slice(part);
+            room = rest;
+        }
+    })
+}
+
 /// Writes a MessagePack byte string.
 pub fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error> {
     if bytes.len() < SHARED_BYTES_MIN { to.serialize_bytes(bytes) } else { within(bytes, || to.serialize_bytes(bytes)) }

@@ -33,11 +33,7 @@ impl Key {
 
     /// The key's position in the token space: xxh3-64 of the length-prefixed bucket and the name.
     pub fn token(&self) -> Token {
-        let mut hash = Pieces::new();
-        hash.add(&(self.bucket.len() as u32).to_be_bytes());
-        hash.add(&self.bucket);
-        hash.add(&self.name);
-        Token(hash.digest())
+        Token::of(&self.bucket, &self.name)
     }
 
     /// The key in the storage engine: partition, bucket length, bucket, name. Each partition is thus one key range, and
@@ -87,6 +83,17 @@ impl fmt::Debug for Key {
 pub struct Token(pub u64);
 
 impl Token {
+    /// See [`Key::token`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn of(bucket: &[u8], name: &[u8]) -> Token {
+        let mut hash = Pieces::new();
+        hash.add(&(bucket.len() as u32).to_be_bytes());
+        hash.add(bucket);
+        hash.add(name);
+        Token(hash.digest())
+    }
+
     /// The partition that holds this token when the space is cut into `partitions`, a power of two up to 65,536.
     pub fn partition(self, partitions: u32) -> Partition {
         debug_assert!(partitions.is_power_of_two() && partitions <= 1 << 16);

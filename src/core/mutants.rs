@@ -296,6 +296,12 @@ pub enum Mutant {
     /// Each database may use the whole `maxmemory`.
     #[cfg(feature = "mutants")]
     LimitEachDatabase,
+    /// A step that fails leaves its changes in the decoded pages that the steps of a batch share.
+    #[cfg(feature = "mutants")]
+    KeepChangesOfFailedStep,
+    /// A single node acknowledges a direct write of its log without passing it to the operating system.
+    #[cfg(feature = "mutants")]
+    SkipDirectWrite,
 }
 
 #[cfg(feature = "mutants")]

@@ -28,7 +28,7 @@ impl Collection {
 
     fn chunk(&self, number: usize) -> PageResult<&[u8]> {
         allowance::spend(CHUNK_COST)?;
-        Ok(self.search(Index::Elements, &chunk_key(number))?.1.unwrap_or_default())
+        Ok(self.get(Index::Elements, &chunk_key(number))?.unwrap_or_default())
     }
 
     pub fn blob_len(&self) -> usize {

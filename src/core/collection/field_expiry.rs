@@ -98,7 +98,7 @@ impl Collection {
     }
 
     pub fn field_expiry(&self, field: &[u8]) -> PageResult<Option<u64>> {
-        let found = if self.has_expiring_fields() { self.search(Index::Second, &field_key(field))?.1 } else { None };
+        let found = if self.has_expiring_fields() { self.get(Index::Second, &field_key(field))? } else { None };
         found.map(|value| split_numbers(value).map(|([at_ms], _)| at_ms)).transpose()
     }
 

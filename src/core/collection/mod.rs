@@ -29,6 +29,7 @@ pub mod merge;
 mod page;
 mod paged;
 pub mod patch;
+mod resident;
 mod root;
 pub mod stream;
 #[cfg(test)]

@@ -1,15 +1,18 @@
 //! The byte format of tree pages. `docs/internals/formats.md` describes it.
 
-use std::ops::Deref;
+use std::cmp::Ordering;
+use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{PageError, PageResult};
+use super::{End, PageError, PageResult};
 
 /// No valid tree is this tall. It bounds recursion on untrusted input.
 const HEIGHT_MAX: u8 = 40;
+/// A leaf up to this size loses its first items without a copy, and so keeps their memory.
+const SLICED_BYTES_MAX: usize = 2048;
 /// Keeps sums of counts and sizes from overflowing.
 const SIZE_MAX: u64 = 2 * super::BYTES_MAX;
 
@@ -109,6 +112,22 @@ fn long_number(bytes: &[u8]) -> Option<(u64, usize)> {
         }
     }
     None
+}
+
+/// Like `left.cmp(right)`. Most keys differ in their first bytes, which is quicker to find out than a call of `memcmp`.
+#[inline(always)]
+pub fn compare(left: &[u8], right: &[u8]) -> Ordering {
+    if let Some((left, right)) = left.first_chunk().zip(right.first_chunk())
+        && left != right
+    {
+        return u64::from_be_bytes(*left).cmp(&u64::from_be_bytes(*right));
+    }
+    for (left, right) in left.iter().zip(right).take(size_of::<u32>()) {
+        if left != right {
+            return left.cmp(right);
+        }
+    }
+    left.cmp(right)
 }
 
 /// Splits a page into its height, which is 0 for a leaf, and its entries.
@@ -281,25 +300,58 @@ impl Leaf {
 
     /// The index of `key` or of its successor, and the value if the key is present.
     pub fn search(&self, key: &[u8]) -> (usize, Option<&[u8]>) {
-        match self.items().enumerate().find(|(_, item)| item.key >= key) {
-            Some((index, item)) => (index, (item.key == key).then_some(item.value)),
-            None => (self.len, None),
+        let (index, _, value) = self.locate(key);
+        (index, value)
+    }
+
+    /// Like [`Leaf::search`], with the offsets of the item. Those of a missing one are an empty range.
+    fn locate(&self, key: &[u8]) -> (usize, Range<usize>, Option<&[u8]>) {
+        let mut items = Items(&self.entries);
+        let mut index = 0;
+        loop {
+            let start = self.entries.len() - items.0.len();
+            match items.next().map(|item| (compare(item.key, key), item.value)) {
+                Some((Ordering::Less, _)) => index += 1,
+                Some((Ordering::Equal, value)) => {
+                    return (index, start..self.entries.len() - items.0.len(), Some(value));
+                }
+                _ => return (index, start..start, None),
+            }
         }
+    }
+
+    /// Replaces an item with the same key.
+    pub fn put_sorted(&mut self, item: Item) {
+        let (_, offsets, old) = self.locate(item.key);
+        self.replace_range(offsets, old.is_some().into(), Some(item));
     }
 
     /// Replaces `removed` items at `index` with `item`.
     pub fn splice(&mut self, index: usize, removed: usize, item: Option<Item>) {
         let start = self.skip(0, index);
-        let end = self.skip(start, removed);
+        self.replace_range(start..self.skip(start, removed), removed, item);
+    }
+
+    fn replace_range(&mut self, offsets: Range<usize>, removed: usize, item: Option<Item>) {
+        self.len = self.len - removed + usize::from(item.is_some());
+        if item.is_none() && offsets.start == 0 && self.entries.len() <= SLICED_BYTES_MAX {
+            self.entries = self.entries.slice(offsets.end..);
+            return;
+        }
         let added = item.map_or(0, |item| item.key.len() + item.value.len() + 2 * size_of::<u32>());
-        let mut entries = Vec::with_capacity(self.entries.len() - (end - start) + added);
-        entries.extend_from_slice(&self.entries[..start]);
+        let mut entries = Vec::with_capacity(self.entries.len() - offsets.len() + added);
+        entries.extend_from_slice(&self.entries[..offsets.start]);
         if let Some(Item { key, value }) = item {
             put_string(&mut entries, key);
             put_string(&mut entries, value);
         }
-        entries.extend_from_slice(&self.entries[end..]);
-        *self = Leaf { entries: entries.into(), len: self.len - removed + usize::from(item.is_some()) };
+        entries.extend_from_slice(&self.entries[offsets.end..]);
+        self.entries = entries.into();
+    }
+
+    /// Frees the leaf's own memory in favor of an equal copy.
+    pub fn share_entries(&mut self, copy: Bytes) {
+        self.entries = copy;
     }
 
     pub fn append(&mut self, right: &Leaf) {
@@ -311,10 +363,14 @@ impl Leaf {
         self.entries = Bytes::copy_from_slice(&self.entries);
     }
 
-    /// Splits a leaf of at least two items near its middle. Returns the shortest separator and the right part.
-    pub fn split(&mut self) -> (Separator, Leaf) {
-        let before_middle = Items(&self.entries[..self.entries.len() / 2]).count();
-        let index = before_middle.clamp(1, self.len - 1);
+    /// Splits a leaf of at least two items next to the item at `end`, or else near its middle. Returns the shortest
+    /// separator and the right part.
+    pub fn split(&mut self, end: Option<End>) -> (Separator, Leaf) {
+        let index = match end {
+            Some(End::Front) => 1,
+            Some(End::Back) => self.len - 1,
+            None => Items(&self.entries[..self.entries.len() / 2]).count().clamp(1, self.len - 1),
+        };
         let right = Leaf { entries: self.entries.split_off(self.skip(0, index)), len: self.len - index };
         self.len = index;
         let [last, first] = [self.items().last(), right.items().next()].map(|item| item.map_or(&[][..], |i| i.key));

@@ -267,7 +267,7 @@ impl Collection {
     /// Stored branch pages that have been removed, with all pages below them, since the collection was decoded.
     #[doc(hidden)]
     pub fn removed_branches(&self) -> impl Iterator<Item = PageId> {
-        self.trees.iter().flat_map(Tree::removed_branches).copied()
+        self.trees.iter().flat_map(|tree| &tree.removed.branches).copied()
     }
 
     pub fn is_paged(&self) -> bool {
@@ -285,13 +285,20 @@ impl Collection {
         Ok((position, if self.has_entries(index) { value.map(without_entries) } else { value }))
     }
 
+    /// Like [`Collection::search`], without the position.
+    pub(super) fn get(&self, index: Index, key: &[u8]) -> PageResult<Option<&[u8]>> {
+        allowance::spend_time(ACCESS_COST + key.len() / BYTES_PER_WORK_UNIT)?;
+        let value = self.trees[index as usize].get(&loader(&self.source), key)?;
+        Ok(if self.has_entries(index) { value.map(without_entries) } else { value })
+    }
+
     fn has_entries(&self, index: Index) -> bool {
         self.tracker.is_some() && matches!(index, Index::Elements)
     }
 
     /// An element's value with its entries.
     pub(super) fn search_stored(&self, key: &[u8]) -> PageResult<Option<&[u8]>> {
-        Ok(self.trees[0].search(&loader(&self.source), key)?.1)
+        self.trees[0].get(&loader(&self.source), key)
     }
 
     /// Visits elements with their entries, until `visit` fails.

@@ -362,7 +362,7 @@ impl Collection {
     }
 
     fn find<T>(&self, key: &[u8], decode: fn(Item) -> PageResult<T>) -> PageResult<Option<T>> {
-        self.search(Index::Second, key)?.1.map(|value| decode(Item { key, value })).transpose()
+        self.get(Index::Second, key)?.map(|value| decode(Item { key, value })).transpose()
     }
 
     /// `prefix` ends with a number, whose last byte is below 0x80.

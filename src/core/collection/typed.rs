@@ -114,7 +114,7 @@ impl Collection {
     }
 
     pub fn member<'a>(&'a self, name: &[u8]) -> PageResult<Option<&'a [u8]>> {
-        Ok(if self.is_hidden(name)? { None } else { self.search(Index::Elements, &member_key(name))?.1 })
+        if self.is_hidden(name)? { Ok(None) } else { self.get(Index::Elements, &member_key(name)) }
     }
 
     /// Returns whether it was present.
@@ -195,7 +195,13 @@ impl Collection {
     fn write_field(&mut self, field: &[u8], value: &[u8], update: Update) -> PageResult<bool> {
         self.remove_if_hidden(field)?;
         let key = member_key(field);
-        let number = self.search(Index::Elements, &key)?.1.map(|old| split_field(old).0);
+        let old = self.get(Index::Elements, &key)?.map(split_field);
+        // It still counts as a write, but changes no page.
+        if !self.is_mergeable() && old.is_some_and(|(_, old)| old == value) {
+            self.is_modified = true;
+            return Ok(false);
+        }
+        let number = old.map(|(number, _)| number);
         self.serial = self.serial.wrapping_add(number.is_none().into());
         let stored = join_field(number.unwrap_or(self.serial), value);
         self.put_member(&key, &stored, update).map(|()| number.is_none())
@@ -204,7 +210,7 @@ impl Collection {
     /// Adds to a set. Returns whether the member is new.
     pub fn add_member(&mut self, member: &[u8]) -> PageResult<bool> {
         let key = member_key(member);
-        let is_new = self.search(Index::Elements, &key)?.1.is_none();
+        let is_new = self.get(Index::Elements, &key)?.is_none();
         // Adding a member again must still win over a concurrent removal.
         if is_new || self.is_mergeable() {
             self.put_member(&key, &[], Update::Assign)?;
@@ -230,9 +236,10 @@ impl Collection {
     }
 
     fn write_score(&mut self, member: &[u8], score: f64, update: Update) -> PageResult<()> {
-        let old = self.score(member)?;
+        let key = member_key(member);
+        let old = self.get(Index::Elements, &key)?.map(decode_score);
         if old != Some(score) || self.is_mergeable() {
-            self.put_member(&member_key(member), &encode_score(score), update)?;
+            self.put_member(&key, &encode_score(score), update)?;
         }
         match old {
             Some(old) if old == score => return Ok(()),
@@ -301,10 +308,12 @@ impl Collection {
     pub fn elements(&self, range: Range<usize>, from: End) -> PageResult<Vec<Bytes>> {
         let mut elements = self.new_list(range.len())?;
         self.scan_list(range, from, |element| {
-            elements.push(Bytes::copy_from_slice(element));
+            elements.push(element);
             Continue(())
         })?;
-        Ok(elements)
+        // One allocation is cheaper than one for each element.
+        let mut copy = Bytes::from(elements.concat());
+        Ok(elements.iter().map(|element| copy.split_to(element.len())).collect())
     }
 
     pub fn insert(&mut self, position: usize, element: &[u8]) -> PageResult<()> {

@@ -2,6 +2,8 @@
 
 pub mod paged_string;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use self::paged_string::PagedString;
@@ -13,8 +15,15 @@ use crate::collection::{Collection, PageResult};
 pub enum Value {
     String(Bytes),
     /// Only transactional buckets have these.
-    PagedString(PagedString),
-    Collection(Collection),
+    PagedString(Box<PagedString>),
+    /// A command passes its value through several layers, and only one that changes it needs a copy.
+    Collection(Arc<Collection>),
+}
+
+impl From<Collection> for Value {
+    fn from(collection: Collection) -> Value {
+        Value::Collection(collection.into())
+    }
 }
 
 impl Value {
@@ -42,7 +51,7 @@ impl Value {
             Value::PagedString(string) => string.read_whole().map(Value::String),
             Value::Collection(collection) => {
                 allowance::spend(collection.bytes())?;
-                collection.detached().map(Value::Collection)
+                collection.detached().map(Value::from)
             }
         }
     }

@@ -7,5 +7,5 @@ mod reply;
 
 pub use inline::split as split_words;
 pub use output::Output;
-pub use parser::{Parser, ParserLimits, ProtocolError};
+pub use parser::{Parser, ParserLimits, PeekedCommand, ProtocolError, peek_command};
 pub use reply::{Protocol, Reply};

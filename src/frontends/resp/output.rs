@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 use super::reply::{Protocol, Reply, head};
 
@@ -41,8 +41,14 @@ impl Output {
     }
 
     pub fn push_raw(&mut self, bytes: &[u8]) {
-        self.tail.put_slice(bytes);
+        self.tail.extend_from_slice(bytes);
         self.seal_if_full();
+    }
+
+    /// Appends encoded replies that are a part of `buffer`.
+    #[inline]
+    pub fn push_part_of(&mut self, buffer: &Bytes, part: &[u8]) {
+        if part.len() < CHUNK_BYTES { self.push_raw(part) } else { self.push_chunk(buffer.slice_ref(part)) }
     }
 
     pub fn append(&mut self, other: Output) {
@@ -98,7 +104,7 @@ impl Output {
             Reply::Bulk(bytes) if bytes.len() >= shared_bytes_min => {
                 head(&mut self.tail, b'$', bytes.len() as i64);
                 self.push_chunk(bytes);
-                self.tail.put_slice(b"\r\n");
+                self.tail.extend_from_slice(b"\r\n");
             }
             Reply::Array(elements) if elements.iter().map(Reply::weight).sum::<usize>() > CHUNK_BYTES => {
                 head(&mut self.tail, b'*', elements.len() as i64);

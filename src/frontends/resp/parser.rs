@@ -60,6 +60,12 @@ pub struct Parser {
 }
 
 impl Parser {
+    /// Whether no command has begun to arrive.
+    #[inline]
+    pub fn is_between_commands(&self) -> bool {
+        self.partial.missing == 0
+    }
+
     /// Takes the next whole command off the front of `input`, if there is one: its name and arguments, never empty.
     ///
     /// # Errors
@@ -129,6 +135,33 @@ impl Partial {
         (self.length, self.missing) = (None, self.missing - 1);
         Ok(true)
     }
+}
+
+/// A command that [`peek_command`] has found.
+#[derive(Clone, Copy)]
+pub struct PeekedCommand<'a> {
+    pub name: &'a [u8],
+    /// Including the name.
+    pub words: usize,
+    /// Its encoded size.
+    pub bytes: usize,
+}
+
+/// Visits the words of the command at the start of `input`, without a copy. Returns `None`, possibly after some words,
+/// unless the command is complete and in canonical form.
+#[inline]
+pub fn peek_command<'a>(input: &'a [u8], mut visit: impl FnMut(&'a [u8])) -> Option<PeekedCommand<'a>> {
+    let mut rest = input;
+    let words = short_length(&mut rest, b'*')?;
+    let mut name = None;
+    for _ in 0..words {
+        let length = short_length(&mut rest, b'$')?;
+        let word = rest.split_off(..length)?;
+        rest = rest.strip_prefix(b"\r\n")?;
+        name.get_or_insert(word);
+        visit(word);
+    }
+    Some(PeekedCommand { name: name?, words, bytes: input.len() - rest.len() })
 }
 
 /// The usual case: a few arguments in canonical form, all of which have arrived. Also returns their encoded size.

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use kv_wire::peer::TopicKind;
 use serde::{Deserialize, Serialize};
 
@@ -127,6 +127,7 @@ impl Reply {
     pub fn encode(&self, protocol: Protocol, out: &mut BytesMut) {
         let is_resp3 = protocol == Protocol::Resp3;
         match self {
+            Reply::Status(text) if text == "OK" => out.extend_from_slice(b"+OK\r\n"),
             Reply::Status(text) => line(out, b"+", text.as_bytes()),
             Reply::Error(text) => line(out, b"-", text.as_bytes()),
             Reply::Integer(number) => head(out, b':', *number),
@@ -134,9 +135,9 @@ impl Reply {
             Reply::Text(text) => bulk(out, text.as_bytes()),
             Reply::Verbatim { format, text } if is_resp3 => verbatim(out, *format, text),
             Reply::Bulk(bytes) | Reply::Verbatim { text: bytes, .. } => bulk(out, bytes),
-            Reply::Null | Reply::NullArray if is_resp3 => out.put_slice(b"_\r\n"),
-            Reply::Null => out.put_slice(b"$-1\r\n"),
-            Reply::NullArray => out.put_slice(b"*-1\r\n"),
+            Reply::Null | Reply::NullArray if is_resp3 => out.extend_from_slice(b"_\r\n"),
+            Reply::Null => out.extend_from_slice(b"$-1\r\n"),
+            Reply::NullArray => out.extend_from_slice(b"*-1\r\n"),
             Reply::Double(digits) if is_resp3 => line(out, b",", digits),
             Reply::BigNumber(digits) if is_resp3 => line(out, b"(", digits),
             Reply::Double(digits) | Reply::BigNumber(digits) => {
@@ -148,7 +149,7 @@ impl Reply {
             Reply::Publishing { reply, .. } => reply.encode(protocol, out),
             Reply::ByProtocol(resp2, resp3) => if is_resp3 { resp3 } else { resp2 }.encode(protocol, out),
             Reply::Incomplete(_) => line(out, b"-", b"ERR the script lacks an input; nothing was written"),
-            Reply::Encoded(bytes) => out.put_slice(bytes),
+            Reply::Encoded(bytes) => out.extend_from_slice(bytes),
             Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
                 let mark = match self {
                     Reply::Set(_) if is_resp3 => b'~',
@@ -186,17 +187,17 @@ impl Reply {
 
 /// Replaces line breaks with spaces, because the client would take the rest of `text` for another reply.
 fn line(out: &mut BytesMut, mark: &[u8], text: &[u8]) {
-    out.put_slice(mark);
+    out.extend_from_slice(mark);
     let start = out.len();
-    out.put_slice(text);
+    out.extend_from_slice(text);
     out[start..].iter_mut().filter(|byte| matches!(byte, b'\r' | b'\n')).for_each(|byte| *byte = b' ');
-    out.put_slice(b"\r\n");
+    out.extend_from_slice(b"\r\n");
 }
 
 fn verbatim(out: &mut BytesMut, format: [u8; 3], text: &[u8]) {
     head(out, b'=', (format.len() + 1 + text.len()) as i64);
     for part in [&format[..], b":", text, b"\r\n"] {
-        out.put_slice(part);
+        out.extend_from_slice(part);
     }
 }
 
@@ -209,8 +210,8 @@ fn map_head(out: &mut BytesMut, protocol: Protocol, entries: usize) {
 
 fn bulk(out: &mut BytesMut, bytes: &[u8]) {
     head(out, b'$', bytes.len() as i64);
-    out.put_slice(bytes);
-    out.put_slice(b"\r\n");
+    out.extend_from_slice(bytes);
+    out.extend_from_slice(b"\r\n");
 }
 
 /// Writes a type marker and a number. Nearly every reply needs this, so it avoids `std::fmt`.

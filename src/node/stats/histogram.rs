@@ -23,7 +23,11 @@ impl AtomicHistogram {
 
     #[inline]
     pub fn record(&self, value: u64) {
-        self.counts[bucket_of(value.min(self.value_max))].fetch_add(1, Ordering::Relaxed);
+        self.record_many(value, 1);
+    }
+
+    pub fn record_many(&self, value: u64, count: u64) {
+        self.counts[bucket_of(value.min(self.value_max))].fetch_add(count, Ordering::Relaxed);
     }
 
     pub fn snapshot(&self) -> Histogram<u64> {

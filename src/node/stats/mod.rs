@@ -157,6 +157,23 @@ impl Stats {
         self.requests[place(kind, Outcome::of(result))].fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Counts the commands of one request to a leader, all of which have succeeded. `misses` of them found no value.
+    #[doc(hidden)]
+    pub fn record_commands(&self, kind: Kind, took: Option<Duration>, count: u64, misses: u64) {
+        let is_read = kind == Kind::Read;
+        self.add(if is_read { Counter::Reads } else { Counter::Writes }, count);
+        if let Some(took) = took {
+            let took_us = took.as_micros() as u64;
+            let latency = if is_read { Latency::Read } else { Latency::Write };
+            self.latencies[latency as usize].record_many(took_us, count);
+            self.traffic.record_latencies(kind, took_us, count);
+        }
+        self.requests[place(kind, Outcome::Ok)].fetch_add(count - misses, Ordering::Relaxed);
+        if misses > 0 {
+            self.requests[place(kind, Outcome::NotFound)].fetch_add(misses, Ordering::Relaxed);
+        }
+    }
+
     pub fn requests(&self, kind: Kind, outcome: Outcome) -> u64 {
         self.requests[place(kind, outcome)].load(Ordering::Relaxed)
     }

@@ -17,14 +17,18 @@ pub struct Traffic {
 impl Traffic {
     /// `took` is `None` for a request that was refused before it started.
     pub fn record(&self, kind: Kind, took: Option<Duration>, result: &Result<Answer, Failure>) {
-        if let Some(us) = took.map(|took| took.as_micros() as u64) {
-            let buckets = if kind == Kind::Read { &self.reads } else { &self.writes };
-            let bucket = LATENCY_BOUNDS_US.partition_point(|bound| *bound < us).min(buckets.len() - 1);
-            buckets[bucket].fetch_add(1, Ordering::Relaxed);
+        if let Some(took) = took {
+            self.record_latencies(kind, took.as_micros() as u64, 1);
         }
         if result.as_ref().is_err_and(is_server_fault) {
             self.count_error();
         }
+    }
+
+    pub(super) fn record_latencies(&self, kind: Kind, took_us: u64, count: u64) {
+        let buckets = if kind == Kind::Read { &self.reads } else { &self.writes };
+        let bucket = LATENCY_BOUNDS_US.partition_point(|bound| *bound < took_us).min(buckets.len() - 1);
+        buckets[bucket].fetch_add(count, Ordering::Relaxed);
     }
 
     pub fn count_error(&self) {

@@ -17,7 +17,7 @@ use super::machine::Machine;
 use super::storage::{CHECKPOINT, CHECKPOINT_TARGET, DATA, numbered};
 use super::types::Checkpoint;
 use crate::budgets::Share;
-use crate::state::{Layers, keys};
+use crate::state::{Entry, Layers, keys};
 
 /// The usual time between a change and the checkpoint that has it.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -149,11 +149,12 @@ impl Machine {
         let (host, namespace, area) =
             (&self.storage.host, checkpoint.header.namespace, self.storage.area(checkpoint.area));
         let unsorted = frozen.clone();
-        let changes =
-            host.background(move || sorted(unsorted.iter().filter(|(key, _)| !keys::is_flushed(key, namespace)))).await;
+        let changes = host
+            .background(move || sorted(unsorted.iter().filter(|entry| !keys::is_flushed(entry.key(), namespace))))
+            .await;
         let mirror = lock(&self.mirror).as_mut().map(|mirror| {
             if let Some(written) = &mut mirror.written {
-                written.extend(changes.iter().map(|(key, _)| Bytes::copy_from_slice(key)));
+                written.extend(changes.iter().map(|entry| Bytes::copy_from_slice(entry.key())));
             }
             self.storage.area(mirror.area)
         });
@@ -164,13 +165,15 @@ impl Machine {
             let is_paced = self.is_ahead(progress(rest.len().saturating_sub(BATCH_CHANGES_MAX)));
             let divisor = if is_paced { PACED_DIVISOR } else { 1 };
             let (mut count, count_max, limit) = (0, BATCH_CHANGES_MAX / divisor, written + BATCH_BYTES_MAX / divisor);
-            while let Some((key, value)) = rest.get(count).filter(|_| count < count_max && written < limit) {
-                let stored = (!value.is_empty()).then(|| value.clone());
+            while let Some(entry) = rest.get(count).filter(|_| count < count_max && written < limit) {
+                let key = entry.key();
+                let stored = (!entry.value().is_empty()).then(|| entry.shared_value());
                 if let Some(mirror) = &mirror {
                     batch.changes.push((Space::Meta, mirror.key(key).into(), stored.clone()));
                 }
                 batch.changes.push((Space::Meta, area.key(key).into(), stored));
-                (count, written) = (count + 1, written + value.len());
+                count += 1;
+                written += entry.value().len();
             }
             self.layers.lock().refresh_cache(&rest[..count]);
             rest = &rest[count..];
@@ -220,10 +223,15 @@ impl Machine {
     }
 }
 
-fn sorted<'a>(changes: impl Iterator<Item = (&'a Bytes, &'a Bytes)>) -> Vec<(Bytes, Bytes)> {
+fn sorted<'a>(changes: impl Iterator<Item = &'a Entry>) -> Vec<Entry> {
     // Most comparisons end within the first bytes, which saves reading the keys from all over the heap.
-    let word = |key: &Bytes, at| u128::from_be_bytes(std::array::from_fn(|index| *key.get(at + index).unwrap_or(&0)));
-    let mut changes = Vec::from_iter(changes.map(|(key, value)| ([word(key, 0), word(key, 16)], key, value)));
-    changes.sort_unstable();
-    changes.into_iter().map(|(_, key, value)| (key.clone(), value.clone())).collect()
+    let start_of = |key: &[u8]| {
+        let mut start = [[0; size_of::<u128>()]; 2];
+        let length = key.len().min(size_of_val(&start));
+        start.as_flattened_mut()[..length].copy_from_slice(&key[..length]);
+        start.map(u128::from_be_bytes)
+    };
+    let mut changes = Vec::from_iter(changes.map(|entry| (start_of(entry.key()), entry)));
+    changes.sort_unstable_by(|left, right| left.0.cmp(&right.0).then_with(|| left.1.key().cmp(right.1.key())));
+    changes.into_iter().map(|(_, entry)| entry.clone()).collect()
 }

@@ -49,7 +49,7 @@ impl Snapshot {
             layers.lock().apply(term, batch, resolved);
         }
         let changes = layers.lock().freeze();
-        let changes = changes.iter().map(|(key, value)| ([&prefix[..], key].concat().into(), value.clone()));
+        let changes = changes.iter().map(|entry| ([&prefix, entry.key()].concat().into(), entry.shared_value()));
         Ok(Snapshot { checkpoint, map: with_changes(changes.collect()) })
     }
 }

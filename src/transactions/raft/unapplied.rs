@@ -43,7 +43,7 @@ impl Snapshot {
         }
         checkpoint.header = layers.lock().header();
         let changes = layers.lock().freeze();
-        let changes = changes.iter().map(|(key, value)| ([&map.prefix[..], key].concat().into(), value.clone()));
+        let changes = changes.iter().map(|entry| ([&map.prefix, entry.key()].concat().into(), entry.shared_value()));
         Ok(Snapshot { checkpoint, map: with_changes(changes.collect()) })
     }
 }

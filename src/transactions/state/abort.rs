@@ -26,6 +26,8 @@ pub enum Abort {
     OtherShard(u16),
     /// The step is a long search, and must run as a [`super::DeferredRead`].
     Deferred,
+    /// The step must run again once the leader has stored the collections that earlier steps have changed in memory.
+    NeedsStoredRecords,
     /// The step has triggered a bug.
     Panic,
 }
@@ -47,6 +49,7 @@ impl Abort {
         let Settings { node, bytes_max, .. } = *settings;
         let reason = match self {
             Abort::Deferred => "it did not run the search; try again".into(),
+            Abort::NeedsStoredRecords => "it did not run the request; try again".into(),
             Abort::TooLarge => {
                 return Outcome::Failed(Box::new(Failure::Invalid(format!(
                     "the transaction's reads, changes or replies exceed {bytes_max} bytes (a quarter of \

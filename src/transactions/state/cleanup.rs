@@ -2,6 +2,8 @@
 //!
 //! A scan of the storage engine passes all deleted entries in its range, so no scan here repeats a long range.
 
+use std::sync::Arc;
+
 use bytes::{Buf, Bytes};
 use kv_core::collection::patch::{self, PageId};
 use kv_core::collection::{Kind, PageError};
@@ -69,7 +71,7 @@ impl Transaction {
     /// Schedules the deletion of a branch page and of all pages below it.
     pub(super) fn discard_branch(&mut self, tree: &[u8], PageId { slot, hash }: PageId) -> Result<(), Abort> {
         self.header.discarded_trees += 1;
-        self.put(keys::discarded(self.header.namespace, &keys::page(tree, slot)), hash.to_be_bytes().to_vec().into())
+        self.put(keys::discarded(self.header.namespace, &keys::page(tree, slot)), hash.to_be_bytes())
     }
 
     /// Works on the first discarded tree or branch that follows `start`, and returns the next `start`.
@@ -98,7 +100,7 @@ impl Transaction {
     /// Returns the page to continue after, if any.
     fn delete_some_pages(&mut self, tree: &[u8], after: &[u8]) -> Result<Option<Bytes>, Abort> {
         let (pages, end) = self.scan(tree, after)?;
-        pages.into_iter().try_for_each(|(page, _)| self.put(Bytes::copy_from_slice(&page), Bytes::new())).map(|()| end)
+        pages.into_iter().try_for_each(|(page, _)| self.put(page, Bytes::new())).map(|()| end)
     }
 
     fn delete_branch(&mut self, tree: &[u8], branch: PageId) -> Result<(), Abort> {
@@ -135,13 +137,14 @@ impl Transaction {
     fn expire_key(&mut self, name: &Bytes) -> Result<bool, Abort> {
         let now_ms = self.now_ms();
         // Reading an expired key deletes it.
-        if let Some(Record { value: Value::Collection(mut collection), metadata, expires_ms }) = self.get(name)? {
+        if let Some(Record { value: Value::Collection(collection), metadata, expires_ms }) = self.get(name)? {
+            let mut collection = Arc::unwrap_or_clone(collection);
             let is_hash = collection.kind() == Kind::Hash;
             collection.remove_garbage(now_ms, if is_hash { FIELDS_PER_STEP } else { PENDING_ENTRIES_PER_STEP })?;
             if is_hash && !collection.has_garbage(now_ms) {
                 self.notify(b'h', "hexpired", name)?;
             }
-            let value = (!collection.is_vacant()).then_some(Value::Collection(collection));
+            let value = (!collection.is_vacant()).then(|| collection.into());
             self.set(name, value.map(|value| Record { value, metadata, expires_ms }))?;
         }
         Ok(self.stored(name)?.and_then(|record| record.deadline_ms()).is_none_or(|at_ms| at_ms > now_ms))

@@ -25,7 +25,7 @@ pub use self::reads::{DeferredRead, read_committed, run_without_effect};
 use super::abort::Abort;
 use super::batch::Batch;
 use super::dependency::Dependency;
-use super::layers::SharedLayers;
+use super::layers::{SharedLayers, WARMED_KEYS};
 use super::request::{Attempt, Language, LeaderRequest, Outcome, WaitMode};
 use super::strings::{self, Strings};
 use super::tracking::{FeedId, Tracker, Tracking};
@@ -162,7 +162,12 @@ impl<R: Requester> Executor<R> {
     }
 
     pub fn has_changes(&self) -> bool {
-        self.transaction.layers.lock().open_bytes() > 0
+        self.open_bytes() > 0
+    }
+
+    /// Roughly the size of the open batch.
+    fn open_bytes(&self) -> usize {
+        self.transaction.layers.lock().open_bytes() + self.transaction.unstored_bytes()
     }
 
     /// The time of the last run, or that of the last leader.
@@ -200,7 +205,9 @@ impl<R: Requester> Executor<R> {
             return false;
         }
         self.transaction.header = layers.speculation.header;
+        let cache_bytes = layers.cache_bytes();
         drop(layers);
+        self.transaction.enable_resident(cache_bytes);
         self.transaction.set_input(input);
         true
     }
@@ -212,6 +219,7 @@ impl<R: Requester> Executor<R> {
     fn run_requests(&mut self) {
         self.evict_some();
         self.turn_end = self.transaction.turn_end();
+        let mut warmed_jobs = 0;
         while !is_spent() && self.may_continue() {
             if self.transaction.evictor.is_behind(&self.transaction.header.totals) {
                 self.evict();
@@ -219,15 +227,34 @@ impl<R: Requester> Executor<R> {
                 if !self.serve_waiters(&key) {
                     self.waiters.ready.push_front(key);
                 }
-            } else if let Some(job) = self.queue.pop_front() {
-                self.start(job);
             } else {
-                break;
+                if warmed_jobs == 0 {
+                    warmed_jobs = self.warm_up_queue();
+                }
+                let Some(job) = self.queue.pop_front() else { break };
+                warmed_jobs -= 1;
+                self.start(job);
             }
         }
         if self.transaction.is_past(self.turn_end) {
             let now = self.transaction.elapsed();
             self.cleanup_until = now + (now - self.turn_end) / 4;
+        }
+    }
+
+    /// Warms up the first key of the next requests, and returns their number.
+    fn warm_up_queue(&self) -> usize {
+        let first_steps = self.queue.iter().filter_map(|job| strings::slices(&job.request.steps).next());
+        self.transaction.warm_up(first_steps.take(WARMED_KEYS).filter_map(self.transaction.settings.redis.likely_key));
+        self.queue.len().min(WARMED_KEYS)
+    }
+
+    /// Call it before each step, with its index and the steps that follow it.
+    #[inline]
+    fn warm_up_steps(&self, index: usize, step: &[u8], rest: &[u8]) {
+        if index.is_multiple_of(WARMED_KEYS) && !rest.is_empty() {
+            let steps = std::iter::once(step).chain(strings::slices(rest)).take(WARMED_KEYS);
+            self.transaction.warm_up(steps.filter_map(self.transaction.settings.redis.likely_key));
         }
     }
 
@@ -241,6 +268,10 @@ impl<R: Requester> Executor<R> {
             Finished::in_batch(Some(job.requester), outcome, vec![])
         });
         self.finished.splice(..0, polls);
+        if self.transaction.has_unstored_changes() && self.begin_run(self.transaction.input) {
+            self.transaction.store_resident();
+            self.end_run();
+        }
         let batch = self.transaction.layers.lock().seal(self.transaction.input.allows_version_8);
         (batch, std::mem::take(&mut self.finished))
     }
@@ -250,8 +281,7 @@ impl<R: Requester> Executor<R> {
     }
 
     fn has_room(&self) -> bool {
-        self.transaction.layers.lock().open_bytes() + self.reply_bytes + self.replies.len()
-            < self.transaction.settings.batch_bytes_max()
+        self.open_bytes() + self.reply_bytes + self.replies.len() < self.transaction.settings.batch_bytes_max()
     }
 
     fn start(&mut self, job: LeaderJob<R>) {
@@ -314,14 +344,19 @@ impl<R: Requester> Executor<R> {
         self.release_messages();
         let (client, mut has_effects) = (request.tracker.map(|tracker| (origin, tracker)), false);
         let start_bytes = self.transaction.header.totals.bytes;
-        for (index, step) in Strings(request.steps.clone()).enumerate() {
+        let mut steps = Strings(request.steps.clone());
+        for index in 0.. {
+            let Some(step) = steps.next() else { break };
             let has_outgrown = || self.transaction.evictor.has_outgrown(start_bytes, &self.transaction.header.totals);
             if index > 0 && !(self.waiters.ready.is_empty() && self.may_continue() && !has_outgrown()) {
                 break;
             }
+            self.warm_up_steps(index, &step, &steps.0);
             let messages = self.transaction.messages.len();
             let _limit = self.transaction.limit_step(origin, request);
-            match self.transact_for(client, |transaction, replies| run_step(request, step, transaction, replies)) {
+            match self
+                .transact_for(client, |transaction, replies| run_step(request, step.clone(), transaction, replies))
+            {
                 Ok((Progress::Blocked(interests, kind), _)) if request.mode == WaitMode::Wait => {
                     self.replies.clear();
                     return Ok(RunResult::Blocked(interests, kind));
@@ -337,7 +372,7 @@ impl<R: Requester> Executor<R> {
         self.replies.clear();
         if has_effects {
             let key = keys::replies(origin, request.slot);
-            self.transaction.layers.lock().put(key.into(), request.attempt.encode_replies(&replies));
+            self.transaction.layers.lock().put(request.attempt.entry_for_replies(&key, &replies));
         }
         Ok(RunResult::Replied(replies))
     }
@@ -380,12 +415,29 @@ impl<R: Requester> Executor<R> {
     /// Runs `body` atomically. Also returns whether it had an effect.
     fn transact<T>(
         &mut self,
-        body: impl FnOnce(&mut Transaction, &mut BytesMut) -> Result<T, Abort>,
+        body: impl Fn(&mut Transaction, &mut BytesMut) -> Result<T, Abort>,
     ) -> Result<(T, bool), Abort> {
         self.transact_for(None, body)
     }
 
     fn transact_for<T>(
+        &mut self,
+        client: Option<(StoreId, Tracker)>,
+        body: impl Fn(&mut Transaction, &mut BytesMut) -> Result<T, Abort>,
+    ) -> Result<(T, bool), Abort> {
+        loop {
+            let result = self.attempt(client, &body);
+            // The unstored changes of earlier steps can count towards the size of a step that stores them.
+            let may_succeed_next = matches!(result, Err(Abort::NeedsStoredRecords | Abort::TooLarge));
+            if !(may_succeed_next && self.transaction.store_resident()) {
+                self.transaction.limit_resident();
+                return result;
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn attempt<T>(
         &mut self,
         client: Option<(StoreId, Tracker)>,
         body: impl FnOnce(&mut Transaction, &mut BytesMut) -> Result<T, Abort>,
@@ -414,7 +466,12 @@ impl<R: Requester> Executor<R> {
             self.track(client.map(|(origin, tracker)| (origin, tracker.id)));
         }
         let Transaction { written, wakes_waiters, .. } = &mut self.transaction;
-        written.drain(..).filter(|_| *wakes_waiters).for_each(|name| self.waiters.on_write(name));
+        if *wakes_waiters && !self.waiters.is_empty() {
+            for name in written.drain(..) {
+                self.waiters.on_write(name);
+            }
+        }
+        written.clear();
         result
     }
 

@@ -27,6 +27,8 @@ pub const REPLY_NAMESPACE: u64 = u64::MAX;
 /// A namespace and a kind.
 pub type Section = [u8; 9];
 
+const RECORD_PREFIX_BYTES: usize = size_of::<Section>() + size_of::<Partition>();
+
 pub fn section(namespace: u64, kind: u8) -> Section {
     let mut section = [kind; _];
     section[..8].copy_from_slice(&namespace.to_be_bytes());
@@ -44,7 +46,7 @@ pub fn is_flushed(key: &[u8], namespace: u64) -> bool {
 }
 
 pub fn record(namespace: u64, partition: Partition, name: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(size_of::<Section>() + size_of::<Partition>() + name.len());
+    let mut key = Vec::with_capacity(RECORD_PREFIX_BYTES + name.len());
     write_record(&mut key, namespace, partition, name);
     key
 }
@@ -52,9 +54,25 @@ pub fn record(namespace: u64, partition: Partition, name: &[u8]) -> Vec<u8> {
 /// Like [`record`], into a buffer that is reused.
 pub fn write_record(key: &mut Vec<u8>, namespace: u64, partition: Partition, name: &[u8]) {
     key.clear();
-    key.extend(section(namespace, RECORD));
-    key.extend(partition.0.to_be_bytes());
+    key.extend_from_slice(&record_prefix(namespace, partition));
     key.extend_from_slice(name);
+}
+
+/// The start of a record's key, which its name follows.
+#[inline]
+pub fn record_prefix(namespace: u64, partition: Partition) -> [u8; RECORD_PREFIX_BYTES] {
+    let mut prefix = [0; _];
+    prefix[..size_of::<Section>()].copy_from_slice(&section(namespace, RECORD));
+    prefix[size_of::<Section>()..].copy_from_slice(&partition.0.to_be_bytes());
+    prefix
+}
+
+/// The namespace and the name, if this is the key of a record.
+#[inline]
+pub fn split_record(key: &[u8]) -> Option<(u64, &[u8])> {
+    let (namespace, rest) = key.split_first_chunk()?;
+    let [RECORD, _, _, name @ ..] = rest else { return None };
+    Some((u64::from_be_bytes(*namespace), name))
 }
 
 pub fn parse_record(key: &Bytes) -> (Partition, Bytes) {

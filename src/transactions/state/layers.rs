@@ -30,15 +30,21 @@ pub use self::scan::{Page, Pairs, SCAN_BYTES_MAX, merge_pages, page_of};
 use super::batch::Header;
 use super::cache::Cache;
 use super::dependency::Dependency;
+use super::entry::{Entry, EntryTable, HashedKey, KeyHash};
 use super::indexes::SearchCache;
 use super::keys;
 use super::layer::{INDEX_COST, Layer, SCAN_STEP};
 
 const CACHE_STEPS: usize = 8;
+/// About as many cache misses as a processor can have outstanding.
+pub(super) const WARMED_KEYS: usize = 16;
 /// The work units of a lookup in the storage engine.
 const ENGINE_COST: usize = 256;
 /// For lookups of a number in a hash table.
 const LOOKUPS_PER_WORK_UNIT: usize = 4;
+
+/// While values are hot, the log may grow to this many times the layer's limit. Each checkpoint writes all of them.
+const HOT_LOG_DIVISOR: usize = 4;
 
 /// A `WATCH` of an absent key fails once more keys than this have been created, or its shard's part of them.
 const CREATED_MAX: usize = 1 << 18;
@@ -85,19 +91,20 @@ pub(super) struct Speculation {
 }
 
 impl Speculation {
-    fn get(&mut self, key: &[u8]) -> Option<&Bytes> {
-        let (value, dependency) = match self.open.values.get(key) {
-            Some(value) => (value, Dependency::Open),
-            None => (self.proposed.values.get(key)?, Dependency::Proposed),
+    #[inline]
+    fn get(&mut self, key: HashedKey) -> Option<&Entry> {
+        let (entry, dependency) = match self.open.get(key) {
+            Some(entry) => (entry, Dependency::Open),
+            None => (self.proposed.get(key)?, Dependency::Proposed),
         };
-        let is_ignored = match value.is_empty() {
+        let is_ignored = match entry.value().is_empty() {
             true => mutant!(ReadUncommittedDelete),
             false => mutant!(ReadUncommittedWrite),
         };
         if !is_ignored {
             self.dependency = self.dependency.max(dependency);
         }
-        Some(value)
+        Some(entry)
     }
 }
 
@@ -155,12 +162,13 @@ impl Layers {
 
     /// What calls for a checkpoint: the memory of the committed layer, or the log that a restart would replay.
     pub fn committed_bytes(&self) -> usize {
-        self.committed.memory().max(self.committed.log_bytes)
+        let log_divisor = if self.has_hot_values() { HOT_LOG_DIVISOR } else { 1 };
+        self.committed.memory().max(self.committed.log_bytes / log_divisor)
     }
 
     /// Whether writes keep changing the same values, so that a later checkpoint would write little more.
     pub fn has_hot_values(&self) -> bool {
-        self.committed.replaced_bytes > self.committed.bytes / 2
+        self.committed.replaced_bytes > self.committed.bytes / 4
     }
 
     /// Returns the entries that a lower limit has removed, which may take long to drop.
@@ -193,20 +201,26 @@ impl Layers {
     }
 
     /// Begins a checkpoint, and returns the changes that it must write.
-    pub fn freeze(&mut self) -> Arc<HashMap<Bytes, Bytes>> {
+    pub fn freeze(&mut self) -> Arc<EntryTable> {
         self.frozen = std::mem::take(&mut self.committed);
         self.pins.on_freeze();
         if mutant!(CheckpointAheadOfLog) {
-            for (key, value) in self.speculation.proposed.values.iter().chain(&*self.speculation.open.values) {
-                self.frozen.insert(key.clone(), value.clone());
+            for entry in self.speculation.proposed.entries.iter().chain(self.speculation.open.entries.iter()) {
+                self.frozen.insert(entry.clone());
             }
         }
-        self.frozen.values.clone()
+        self.frozen.entries.share()
     }
 
     /// Must be called with all of the frozen changes before [`Layers::end_checkpoint`].
-    pub fn refresh_cache(&mut self, changes: &[(Bytes, Bytes)]) {
-        changes.iter().for_each(|(key, value)| self.cache.insert(key, value));
+    pub fn refresh_cache(&mut self, changes: &[Entry]) {
+        for entry in changes {
+            self.cache.add(entry.clone());
+        }
+    }
+
+    pub(super) fn cache_bytes(&self) -> usize {
+        self.cache.bytes_max()
     }
 
     pub fn end_checkpoint(&mut self) {
@@ -236,13 +250,29 @@ impl Layers {
 
     /// Whether [`Layers::get`] needs no read of the storage engine.
     pub(super) fn is_in_memory(&self, key: &[u8]) -> bool {
+        let key = HashedKey::new(key);
         let layers = [&self.speculation.open, &self.speculation.proposed, &self.committed, &self.frozen];
-        layers.iter().any(|layer| layer.values.contains_key(key)) || self.cache.contains(key)
+        layers.iter().any(|layer| layer.get(key).is_some()) || self.cache.peek(key).is_some()
     }
 
+    /// Loads the entries of these keys into the processor's cache. Their misses then overlap, where each lookup would
+    /// wait for its own.
+    pub(super) fn warm_up(&self, hashes: &[KeyHash]) {
+        let mut found = [None; WARMED_KEYS];
+        for (found, hash) in found.iter_mut().zip(hashes) {
+            let recent = self.committed.entries.guess(*hash).or_else(|| self.frozen.entries.guess(*hash));
+            *found = recent.or_else(|| self.cache.guess(*hash));
+        }
+        for entry in found.into_iter().flatten() {
+            entry.touch();
+        }
+    }
+
+    #[inline]
     pub(super) fn get(&mut self, key: &[u8]) -> PageResult<Option<Bytes>> {
+        let key = HashedKey::new(key);
         let value = match self.speculation.get(key) {
-            Some(value) => value.clone(),
+            Some(entry) => entry.shared_value(),
             None => self.get_committed(key)?,
         };
         allowance::spend(value.len() / BYTES_PER_WORK_UNIT)?;
@@ -251,11 +281,14 @@ impl Layers {
 
     /// Empty if the key is absent.
     #[inline]
-    fn get_committed(&mut self, key: &[u8]) -> PageResult<Bytes> {
-        let recent = self.committed.values.get(key).or_else(|| self.frozen.values.get(key));
-        if let Some(value) = recent.cloned().or_else(|| self.cache.get(key)) {
-            return Ok(value);
+    fn get_committed(&mut self, key: HashedKey) -> PageResult<Bytes> {
+        if let Some(entry) = self.committed.get(key).or_else(|| self.frozen.get(key)) {
+            return Ok(entry.shared_value());
         }
+        self.cache.get_hashed(key).map_or_else(|| self.get_checkpointed(key.bytes), Ok)
+    }
+
+    fn get_checkpointed(&mut self, key: &[u8]) -> PageResult<Bytes> {
         allowance::spend(ENGINE_COST)?;
         let value = self.checkpointed.get(key)?.unwrap_or_default();
         self.cache.insert(key, &value);
@@ -305,12 +338,12 @@ impl Layers {
     }
 
     /// Writes to the open layer, and returns what [`Layers::undo`] needs.
-    pub(super) fn put(&mut self, key: Bytes, value: Bytes) -> Option<Bytes> {
+    pub(super) fn put(&mut self, entry: Entry) -> Option<Entry> {
         self.speculation.dependency = Dependency::Open;
-        self.speculation.open.insert(key, value)
+        self.speculation.open.insert(entry)
     }
 
-    pub(super) fn undo(&mut self, key: Bytes, replaced: Option<Bytes>) {
+    pub(super) fn undo(&mut self, key: HashedKey, replaced: Option<Entry>) {
         self.speculation.open.undo(key, replaced);
     }
 
@@ -341,7 +374,7 @@ impl StringPages for SharedLayers {
 impl PageSource for SharedLayers {
     /// The name in `tree` is from [`keys::tree`].
     fn page(&self, tree: &Key, slot: u64) -> PageResult<Option<Bytes>> {
-        let page = self.lock().get(&keys::page(&tree.name, slot))?;
+        let page = self.string_page(&tree.name, slot)?;
         // This accounts for what commands do with the elements.
         allowance::spend(page.as_ref().map_or(0, Bytes::len) / 4).map(|()| page)
     }

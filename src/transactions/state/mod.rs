@@ -12,6 +12,7 @@ mod cancellations;
 mod cleanup;
 mod delta;
 mod dependency;
+mod entry;
 mod events;
 mod eviction;
 mod executor;
@@ -37,6 +38,7 @@ pub use batch::{Batch, BatchId, Header};
 pub use cancellations::Cancellations;
 pub use delta::apply as apply_delta;
 pub use dependency::Dependency;
+pub use entry::{Entry, EntryTable};
 pub use events::EventFilter;
 pub use executor::{
     DeferredRead, Executor, Finished, LeaderJob, ReadOnlyExecutor, Requester, read_committed, run_without_effect,

@@ -267,7 +267,7 @@ fn run_edit(
     }
     let expires_ms = state.expires_ms();
     let mut record = match state.collection()? {
-        Some(collection) => Some(Record { value: Value::Collection(collection), metadata: None, expires_ms }),
+        Some(collection) => Some(Record { value: collection.into(), metadata: None, expires_ms }),
         None => state.string().map(|value| Record::string(value.clone(), state.metadata().cloned(), expires_ms)),
     };
     // An append or a new TTL keeps the pages.
@@ -276,7 +276,7 @@ fn run_edit(
         && let Some(appended) = new.strip_prefix(&old[..]).filter(|appended| appended.len() < old.len())
     {
         paged.write(old.len(), appended).map_err(Abort::from)?;
-        record.value = Value::PagedString(paged);
+        record.value = Value::PagedString(paged.into());
     }
     transaction.set(&key.name, record)?;
     let version = transaction.stored(&key.name)?.map_or(0, |stored| stored.version);

@@ -2,11 +2,13 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use kv_core::collection::{self, PageError, PageResult, patch};
-use kv_core::request;
+use kv_core::id::Partition;
 use kv_core::value::paged_string::StringRoot;
 use kv_core::version::{Timestamp, wall_ms};
+use kv_core::{blob, request};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::entry::Entry;
 use super::keys;
 
 const CHECKSUM_BYTES: usize = size_of::<u64>();
@@ -27,22 +29,33 @@ pub struct StoredRecord {
 }
 
 impl StoredRecord {
-    /// Also sets the checksum.
-    pub fn encode(&mut self, name: &[u8]) -> Bytes {
+    /// The record with its key. Also sets the checksum.
+    pub fn to_entry(&mut self, namespace: u64, partition: Partition, name: &[u8]) -> Entry {
+        let prefix = keys::record_prefix(namespace, partition);
+        let key_bytes = prefix.len() + name.len();
         let metadata = self.metadata.as_deref();
         let numbers = [self.expires_ms, self.tree, metadata.map(|metadata| metadata.len() as u64)];
-        let metadata = metadata.unwrap_or_default();
         let head_bytes = 1 + size_of::<u64>() * (2 + numbers.iter().flatten().count());
-        let mut out = Vec::with_capacity(head_bytes + metadata.len() + self.value.len());
-        out.put_u64(0);
-        out.put_u64(self.version);
-        out.put_u8(numbers.iter().rfold(0, |bits, number| bits << 1 | u8::from(number.is_some())));
-        numbers.into_iter().flatten().for_each(|number| out.put_u64(number));
-        out.extend_from_slice(metadata);
-        out.extend_from_slice(&self.value);
-        self.checksum = xxh3_64_with_seed(&out[CHECKSUM_BYTES..], xxh3_64(name));
-        out[..CHECKSUM_BYTES].copy_from_slice(&self.checksum.to_be_bytes());
-        out.into()
+        let length = key_bytes + head_bytes + metadata.map_or(0, <[u8]>::len) + self.value.len();
+        let bytes = blob::compact(length, |room| {
+            let (mut key, record) = room.split_at_mut(key_bytes);
+            key.put_slice(&prefix);
+            key.put_slice(name);
+            let (mut checksum, body) = record.split_at_mut(CHECKSUM_BYTES);
+            let mut out = &mut *body;
+            out.put_u64(self.version);
+            out.put_u8(numbers.iter().rfold(0, |bits, number| bits << 1 | u8::from(number.is_some())));
+            for number in numbers.into_iter().flatten() {
+                out.put_u64(number);
+            }
+            if let Some(metadata) = metadata {
+                out.put_slice(metadata);
+            }
+            out.put_slice(&self.value);
+            self.checksum = xxh3_64_with_seed(body, xxh3_64(name));
+            checksum.put_u64(self.checksum);
+        });
+        Entry::from_bytes(bytes, key_bytes)
     }
 
     pub fn decode(name: &[u8], mut bytes: Bytes) -> PageResult<StoredRecord> {

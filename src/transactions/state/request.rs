@@ -7,6 +7,7 @@ use bytes::{Buf, Bytes};
 use kv_core::request::Failure;
 use serde::{Deserialize, Serialize};
 
+use super::entry::Entry;
 use super::tracking::Tracker;
 
 /// Increases within a slot. A leader ignores an attempt once it has seen a later one.
@@ -26,8 +27,9 @@ impl Attempt {
         (self.start, self.sequence)
     }
 
-    pub(super) fn encode_replies(self, replies: &[u8]) -> Bytes {
-        [&self.start.to_be_bytes()[..], &self.sequence.to_be_bytes(), replies].concat().into()
+    pub(super) fn entry_for_replies(self, key: &[u8], replies: &[u8]) -> Entry {
+        let parts = [key, &self.start.to_be_bytes(), &self.sequence.to_be_bytes(), replies];
+        Entry::from_bytes(kv_core::blob::concat(parts), key.len())
     }
 
     /// Returns the request and its replies.

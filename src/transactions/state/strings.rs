@@ -1,17 +1,19 @@
 //! Sequences of byte strings in one buffer, each after its length. They decode without an allocation.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 const LENGTH_BYTES: usize = size_of::<u32>();
 
+#[inline]
 pub fn put(out: &mut BytesMut, string: &[u8]) {
-    out.put_u32(string.len() as u32);
+    out.extend_from_slice(&(string.len() as u32).to_be_bytes());
     out.extend_from_slice(string);
 }
 
 /// Appends what `write` appends as one string.
+#[inline]
 pub fn put_with<T>(out: &mut BytesMut, write: impl FnOnce(&mut BytesMut) -> T) -> T {
-    out.put_u32(0);
+    out.extend_from_slice(&[0; LENGTH_BYTES]);
     let start = out.len();
     let result = write(out);
     let length = (out.len() - start) as u32;
@@ -19,13 +21,19 @@ pub fn put_with<T>(out: &mut BytesMut, write: impl FnOnce(&mut BytesMut) -> T) -
     result
 }
 
-/// Yields the strings of a buffer two at a time.
-pub fn pairs(mut buffer: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let mut next = move || {
+/// Like [`Strings`], without reference counts.
+#[inline]
+pub fn slices(mut buffer: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
         let length = buffer.try_get_u32().ok()?;
         buffer.split_off(..length as usize)
-    };
-    std::iter::from_fn(move || next().zip(next()))
+    })
+}
+
+/// Yields the strings of a buffer two at a time.
+pub fn pairs(buffer: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let mut strings = slices(buffer);
+    std::iter::from_fn(move || strings.next().zip(strings.next()))
 }
 
 /// Yields the strings of a buffer.

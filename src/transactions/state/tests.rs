@@ -1,6 +1,7 @@
 //! Runs a leader's executor and a follower's layers against a sequential model.
 
 mod background;
+mod collections;
 mod large_values;
 mod reads;
 
@@ -71,16 +72,16 @@ fn execute(_: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mut Byte
             }
             ["append", key, kept] => {
                 let found = transaction.get(&name(key))?.map(|record| record.value);
-                let mut stream =
-                    if let Some(Value::Collection(stream)) = found { stream } else { Collection::new(Kind::Stream) };
+                let mut stream = if let Some(Value::Collection(stream)) = found {
+                    Arc::unwrap_or_clone(stream)
+                } else {
+                    Collection::new(Kind::Stream)
+                };
                 for _ in 0..100 {
                     stream.append_entry(StreamId(stream.stream_header().last_id.0 + 1, 0), &[vec![0; 500].into()])?;
                 }
                 stream.remove_elements(0..stream.len().saturating_sub(kept.parse().unwrap()))?;
-                transaction.set(
-                    &name(key),
-                    Some(Record { value: Value::Collection(stream), metadata: None, expires_ms: None }),
-                )?;
+                transaction.set(&name(key), Some(Record { value: stream.into(), metadata: None, expires_ms: None }))?;
             }
             ["read", key] => {
                 if let Some(Record { value: Value::Collection(stream), .. }) = transaction.get(&name(key))? {
@@ -124,13 +125,17 @@ fn settings_with(stopwatch: Stopwatch) -> Arc<Settings> {
         script_time_max: Duration::from_secs(5),
         stopwatch,
         task_monitor: None,
-        redis: RedisSteps { execute, declared_keys: |_| vec![] },
+        redis: RedisSteps { execute, declared_keys: |_| vec![], likely_key: |_| None },
         interpret: |_, _, _| unreachable!(),
     })
 }
 
 fn layers(disk: &Disk) -> Arc<SharedLayers> {
     SharedLayers::new(Layers::new(Header::default(), Box::new(disk.clone())))
+}
+
+fn pair_of(entry: &Entry) -> (Bytes, Bytes) {
+    (entry.shared_key(), entry.shared_value())
 }
 
 fn job(step: &str, sequence: u64, retry: u32) -> LeaderJob<()> {
@@ -219,9 +224,9 @@ fn all_layers_together_behave_like_one_map() {
             proposed = batch;
         }
         if rng.random_ratio(1, 10) {
-            let changes: Pairs = frozen.take().unwrap_or_default();
+            let changes: Vec<Entry> = frozen.take().unwrap_or_default();
             leader.lock().refresh_cache(&changes);
-            disk.0.lock().unwrap().extend(changes);
+            disk.0.lock().unwrap().extend(changes.iter().map(pair_of));
             disk.0.lock().unwrap().retain(|_, value| !value.is_empty());
             leader.lock().end_checkpoint();
             frozen = Some(Vec::from_iter(Arc::unwrap_or_clone(leader.lock().freeze())));
@@ -280,7 +285,7 @@ fn an_event_loop_reads_a_slow_disk_only_through_current_prefetches() {
     let before = layers.checkpoints();
     layers.cache_prefetched(2, before, b"current", b"prefetched");
     layers.cache_prefetched(1, before, b"of another term", b"prefetched");
-    layers.refresh_cache(&[("being written".into(), "new".into())]);
+    layers.refresh_cache(&[Entry::new(b"being written", b"new")]);
     layers.cache_prefetched(2, before, b"being written", b"prefetched");
     layers.end_checkpoint();
     layers.cache_prefetched(2, before, b"before a checkpoint", b"prefetched");

@@ -34,7 +34,13 @@ impl Header {
 impl Transaction {
     /// Applies to the following steps.
     pub(super) fn set_input(&mut self, input: Input) {
-        (self.input, self.input_at) = (input, self.elapsed());
+        // A collection remembers the features with which it was decoded, and a full disk needs exact records.
+        let rules = |input: Input| (input.has_older_nodes, input.allows_version_8, input.is_disk_full);
+        if rules(input) != rules(self.input) {
+            self.drop_resident();
+        }
+        self.input = input;
+        self.input_at = self.elapsed();
         self.header.time_ms = self.header.time_ms.max(input.now_ms);
     }
 

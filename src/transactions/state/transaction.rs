@@ -1,13 +1,16 @@
 //! One step's view of all keys of a shard.
 //!
-//! A transaction keeps its most recent keys `decoded`. Other changes are in the open layer, with an undo log. The limit
-//! applies to what the layer holds for the transaction, however often that was overwritten.
+//! A transaction keeps its most recent keys `decoded`. Other changes are in the open layer, with an `undo` log. The
+//! limit applies to what the layer holds for the transaction, however often that was overwritten. Large collections
+//! stay `resident` from step to step.
 
 mod decoded;
+mod plain;
+mod resident;
+mod undo;
 mod values;
 
 use std::collections::BTreeSet;
-use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -18,7 +21,7 @@ use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::bucket::OnSiblings;
 use kv_core::collection::{Environment, Kind};
 use kv_core::id::{NodeId, Partition};
-use kv_core::key::Key;
+use kv_core::key::{Key, Token};
 use kv_core::limits::Limits;
 use kv_core::listing::Cursor;
 use kv_core::request::{Interpret, Setting};
@@ -31,17 +34,20 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::decoded::DecodedKeys;
+use self::resident::ResidentCollections;
+use self::undo::{Change, UndoLog};
 use super::abort::Abort;
 use super::batch::Header;
 use super::cache::Cache;
 use super::cancellations::Cancellations;
 use super::cleanup::Cleanup;
 use super::dependency::Dependency;
+use super::entry::{Entry, KeyHash};
 use super::eviction::Evictor;
 use super::hash_slots::{Counters, SlotUse};
 use super::indexes::TaskMonitor;
 use super::keys;
-use super::layers::{Pairs, SharedLayers};
+use super::layers::{Pairs, SharedLayers, WARMED_KEYS};
 use super::record::StoredRecord;
 use super::time::Stopwatch;
 use super::waiters::Interest;
@@ -50,9 +56,7 @@ use super::waiters::Interest;
 const ENTRY_COST: usize = 16;
 /// What a change occupies in the layer and in the undo log, besides its key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 64;
-const PLACEHOLDER: Bytes = Bytes::from_static(&[0]);
-/// Clearing a hash table takes time in proportion to its capacity.
-const UNDO_CAPACITY_MAX: usize = 256;
+const PLACEHOLDER: &[u8] = &[0];
 const CURSOR_BYTES_MAX: usize = 2 << 20;
 
 /// Runs a step, given its request's context, and appends its reply.
@@ -64,6 +68,8 @@ pub struct RedisSteps {
     pub execute: Execute,
     /// The names of the keys that a step will probably read.
     pub declared_keys: fn(Bytes) -> Vec<Bytes>,
+    /// A quick guess at the first of them.
+    pub likely_key: fn(&[u8]) -> Option<&[u8]>,
 }
 
 /// A message's kind, channel and payload.
@@ -108,6 +114,10 @@ impl Settings {
     /// For a whole step, with its indexes. Unlike the limit of scripts, it counts waits for the disk or a CPU.
     pub(crate) fn time_max(&self) -> Duration {
         4 * self.script_time_max
+    }
+
+    fn partition_of(&self, name: &[u8]) -> Partition {
+        Token::of(&self.bucket, name).partition(self.partitions)
     }
 
     /// No step starts once the changes and replies of a batch have this size, so that every entry fits in a message.
@@ -164,8 +174,8 @@ pub struct Transaction {
     decoded: DecodedKeys,
     /// The size of the pages that the current command has read.
     pub(super) read_bytes: Arc<AtomicUsize>,
-    /// What the open layer had before the transaction.
-    undo: HashMap<Bytes, Option<Bytes>>,
+    resident: ResidentCollections,
+    undo: UndoLog,
     pub(super) bytes: usize,
     adds_data: bool,
     created: Vec<u64>,
@@ -197,7 +207,8 @@ impl Transaction {
             is_on_leader: true,
             decoded: DecodedKeys::default(),
             read_bytes: Arc::default(),
-            undo: HashMap::default(),
+            resident: ResidentCollections::default(),
+            undo: UndoLog::default(),
             bytes: 0,
             adds_data: false,
             created: vec![],
@@ -208,9 +219,6 @@ impl Transaction {
     pub(super) fn begin(&mut self) {
         (self.earlier_header, self.earlier_messages) = (self.header, self.messages.len());
         (self.bytes, self.adds_data, self.wakes_waiters) = (0, false, false);
-        if self.undo.capacity() > UNDO_CAPACITY_MAX {
-            self.undo = HashMap::default();
-        }
     }
 
     /// Runs `body`, and turns its panic into an error, after which the caller must roll back.
@@ -232,7 +240,7 @@ impl Transaction {
 
     /// Returns whether the transaction has any effect. After an error the caller must roll back.
     pub(super) fn commit(&mut self) -> Result<bool, Abort> {
-        self.encode_all()?;
+        self.encode_or_stage_all()?;
         // This also fails if the step has ignored the end of its allowance or time limit.
         allowance::spend(ENTRY_COST)?;
         if self.input.is_disk_full && self.adds_data && self.header.totals.bytes >= self.earlier_header.totals.bytes {
@@ -242,11 +250,15 @@ impl Transaction {
             self.layers.lock().speculation.created.append(&mut self.created);
         }
         self.undo.clear();
+        self.commit_resident();
         Ok(self.has_effect())
     }
 
     pub(super) fn has_effect(&self) -> bool {
-        self.header != self.earlier_header || self.messages.len() > self.earlier_messages
+        // Nearly every effect changes the version, which is quicker to compare.
+        self.header.version != self.earlier_header.version
+            || self.header != self.earlier_header
+            || self.messages.len() > self.earlier_messages
     }
 
     /// Whether the step has so far only read the committed state.
@@ -257,7 +269,11 @@ impl Transaction {
 
     /// Discards everything that the step has done so far.
     pub fn roll_back(&mut self) {
-        self.undo.drain().for_each(|(key, replaced)| self.layers.lock().undo(key, replaced));
+        for Change { written, replaced } in self.undo.drain() {
+            self.layers.lock().undo(written.hashed_key(), replaced);
+        }
+        self.undo.clear();
+        self.roll_back_resident();
         self.decoded.clear();
         self.written.clear();
         self.created.clear();
@@ -350,7 +366,11 @@ impl Transaction {
     /// The key as it would be stored now.
     pub(super) fn stored(&mut self, name: &Bytes) -> Result<Option<StoredRecord>, Abort> {
         self.begin_command()?;
-        if self.load(name)?.is_changed {
+        let key = self.load(name)?;
+        if key.unstored.is_some() {
+            return Err(Abort::NeedsStoredRecords);
+        }
+        if key.is_changed {
             self.encode_all()?;
         }
         Ok(self.load(name)?.stored.clone())
@@ -399,6 +419,7 @@ impl Transaction {
 
     /// Some keys of one partition that start with `prefix`, and the cursor to continue at.
     pub fn list(&mut self, from: &Cursor, prefix: &[u8]) -> Result<(NamedRecords, Option<Cursor>), Abort> {
+        self.require_stored_records()?;
         if self.count()? == 0 {
             return Ok((vec![], None));
         }
@@ -466,25 +487,47 @@ impl Transaction {
     }
 
     /// An empty value removes the key.
-    pub(super) fn put(&mut self, key: impl Into<Bytes>, value: Bytes) -> Result<(), Abort> {
-        let key = key.into();
-        let (key_bytes, value_bytes) = (key.len(), value.len());
-        let replaced = self.layers.lock().put(key.clone(), value);
-        match self.undo.entry(key) {
-            Entry::Vacant(entry) => _ = entry.insert(replaced),
-            Entry::Occupied(_) => self.bytes -= CHANGE_OVERHEAD_BYTES + key_bytes + replaced.map_or(0, |own| own.len()),
+    pub(super) fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Abort> {
+        self.put_entry(Entry::new(key.as_ref(), value.as_ref())).map(drop)
+    }
+
+    /// Returns whether it is the transaction's first write of the key.
+    fn put_entry(&mut self, entry: Entry) -> Result<bool, Abort> {
+        let bytes = entry.bytes();
+        let replaced = self.layers.lock().put(entry.clone());
+        let earlier = self.undo.record(entry, replaced);
+        if let Some(earlier) = &earlier {
+            self.bytes -= CHANGE_OVERHEAD_BYTES + earlier.bytes();
         }
-        self.charge(key_bytes + value_bytes)
+        self.charge(bytes).map(|()| earlier.is_none())
     }
 
     fn charge(&mut self, bytes: usize) -> Result<(), Abort> {
-        self.bytes += CHANGE_OVERHEAD_BYTES + bytes;
-        allowance::spend(ENTRY_COST + bytes / BYTES_PER_WORK_UNIT)?;
+        allowance::spend(ENTRY_COST)?;
+        self.count_changes(CHANGE_OVERHEAD_BYTES + bytes)
+    }
+
+    fn count_changes(&mut self, bytes: usize) -> Result<(), Abort> {
+        self.bytes += bytes;
+        allowance::spend(bytes / BYTES_PER_WORK_UNIT)?;
         if self.bytes > self.settings.bytes_max { Err(Abort::TooLarge) } else { Ok(()) }
     }
 
-    pub(super) fn partition_of(&self, name: &Bytes) -> Partition {
-        self.key(name).token().partition(self.settings.partitions)
+    /// Speeds up the lookups of some keys that are about to be used.
+    pub fn warm_up<'a>(&self, names: impl Iterator<Item = &'a [u8]>) {
+        let mut hashes = [KeyHash::default(); WARMED_KEYS];
+        let mut count = 0;
+        for (hash, name) in hashes.iter_mut().zip(names) {
+            *hash = KeyHash::of_record(self.header.namespace, name);
+            count += 1;
+        }
+        if count > 1 {
+            self.layers.lock().warm_up(&hashes[..count]);
+        }
+    }
+
+    pub(super) fn partition_of(&self, name: &[u8]) -> Partition {
+        self.settings.partition_of(name)
     }
 
     /// Stands for a collection in [`kv_core::collection::PageSource::page`].
@@ -511,11 +554,14 @@ impl Transaction {
             self.created.push(xxh3_64(&name));
             self.bytes += size_of::<u64>();
         }
-        new.iter_mut().for_each(|new| new.version = version);
-        let encoded = new.as_mut().map(|new| new.encode(&name));
-        let earlier_changes = self.undo.len();
-        self.put(keys::record(namespace, partition, &name), encoded.unwrap_or_default())?;
-        let is_first_write = self.undo.len() > earlier_changes;
+        let entry = match &mut new {
+            Some(new) => {
+                new.version = version;
+                new.to_entry(namespace, partition, &name)
+            }
+            None => Entry::new(&keys::record(namespace, partition, &name), b""),
+        };
+        let is_first_write = self.put_entry(entry)?;
         let totals = &mut self.header.totals;
         for (record, sign) in old.iter().map(|old| (old, -1)).chain(new.iter().map(|new| (new, 1))) {
             totals.keys = totals.keys.saturating_add_signed(sign);

@@ -42,6 +42,10 @@ impl<T> Waiters<T> {
         self.all.insert(ticket, Waiter { job, interests, kind });
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
     pub fn get(&self, ticket: Ticket) -> Option<&T> {
         self.all.get(&ticket).map(|waiter| &waiter.job)
     }

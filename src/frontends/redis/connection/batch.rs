@@ -123,7 +123,8 @@ impl QueuedCommand {
         };
         let has_read_quorum = self.client.options.r.is_some() || self.client.options.pr.is_some();
         Arc::ptr_eq(&self.client, &other.client)
-            && self.key == other.key
+            // Forwarded commands have no name, and `memcmp` is slow for the address of an empty one.
+            && (self.forwarded().is_some() || self.key == other.key)
             // A read that travels with a write would ignore its explicit quorum.
             && is_mixed().is_some_and(|is_mixed| !(has_read_quorum && is_mixed))
     }
@@ -191,11 +192,7 @@ async fn execute_forwarded(jobs: &[QueuedCommand]) -> Vec<Reply> {
         Ok(replies) if !replies.is_empty() => return replies,
         result => result.err().unwrap_or_else(unexpected_answer),
     };
-    // A refusal concerns the first command, also one at its time limit. After a wait for the leader, the others would
-    // each wait as long again.
-    let was_slow = began.elapsed() >= jobs[0].client.node().config.node.timing.request_timeout();
-    let has_waited = was_slow && !matches!(failure, Failure::Invalid(_));
-    let count = if failure.outcome_unknown() || has_waited { jobs.len() } else { 1 };
+    let count = if forward::fails_whole_request(&failure, began, &jobs[0].client) { jobs.len() } else { 1 };
     vec![failure_reply(failure); count]
 }
 

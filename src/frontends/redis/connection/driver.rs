@@ -9,7 +9,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -31,6 +31,7 @@ use super::batch::{QueuedCommand, Work};
 use super::pipeline::Pipeline;
 use super::recorder::{Recorder, Trace};
 use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
+use super::run::{self, Run};
 use super::socket::{Input, Socket};
 use super::transfer::send_file;
 use crate::arguments::{memory, weight};
@@ -199,7 +200,11 @@ impl Connection {
     #[inline]
     fn mark_as_busy(&mut self) {
         self.background.is_dispatching = true;
-        self.background.channel.inbox.is_busy.store(true, SeqCst);
+        // Only this connection changes the flag, and an earlier store orders the check just as well.
+        let is_busy = &self.background.channel.inbox.is_busy;
+        if !is_busy.load(Relaxed) {
+            is_busy.store(true, SeqCst);
+        }
     }
 
     /// Returns `false` if the connection ends first. The command is then dropped.
@@ -325,6 +330,9 @@ impl Connection {
         self.background.is_dispatching = false;
         while !self.dispatcher.is_closing && !self.background.channel.inbox.is_killed() {
             self.pause(Pipeline::has_room_for_command).await;
+            if self.may_start_run() && self.forward_run().await {
+                continue;
+            }
             let session = &self.dispatcher.session;
             match self.background.socket.input.next(session.is_trusted(), session.client.limits()) {
                 Ok(Some(words)) => return Some(words),
@@ -337,6 +345,39 @@ impl Connection {
             }
         }
         None
+    }
+
+    #[inline]
+    fn may_start_run(&mut self) -> bool {
+        let Background { pipeline, socket, .. } = &self.background;
+        self.is_forwarding
+            && pipeline.is_idle()
+            && socket.input.has_new_command()
+            && !socket.is_input_closed
+            && !pipeline.recorder.is_observed()
+            && !self.background.has_unconfirmed()
+            && self.dispatcher.only_forwards()
+    }
+
+    /// Returns `false` if the next command needs the pipeline.
+    async fn forward_run(&mut self) -> bool {
+        // The rest of the client's pipeline should share the request and its fsync.
+        let read_rest = poll_fn(|cx| {
+            self.background.socket.read_rest(cx, run::BYTES_MAX);
+            Poll::Ready(())
+        });
+        read_rest.await;
+        let Session { client, protocol, .. } = &self.dispatcher.session;
+        let Some(run) = Run::parse(&self.background.socket.input.buffer, client, *protocol) else { return false };
+        self.mark_as_busy();
+        let is_paused = self.background.channel.shared.pause.may_apply();
+        if !is_paused {
+            self.pacer.spend(run.bytes());
+            self.background.pipeline.replies.is_muted = false;
+            run.forward(&self.dispatcher.session.client, &mut self.background).await;
+        }
+        self.background.is_dispatching = false;
+        !is_paused
     }
 
     /// Runs a blocking command. It keeps reading meanwhile, to notice when the client leaves. Such a client gets

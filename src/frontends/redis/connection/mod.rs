@@ -3,7 +3,7 @@
 //! After the `handshake`, the `driver` parses commands from the `socket` and hands them to the `pipeline`. There they
 //! wait in per-key `queues` and run as a `batch`. `replies` puts the results back in command order. The `recorder`
 //! counts and times the commands. The `background` keeps all this moving while the driver waits, and stops
-//! the reads after the client's `departure`.
+//! the reads after the client's `departure`. A `run` of simple commands for a transactional bucket skips the pipeline.
 //!
 //! When the node stops, the connection answers the commands that it has read and then closes.
 
@@ -18,6 +18,7 @@ mod pipeline;
 mod queues;
 mod recorder;
 mod replies;
+mod run;
 mod socket;
 mod transfer;
 

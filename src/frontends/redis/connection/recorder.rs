@@ -20,7 +20,7 @@ use crate::store::Channel;
 use crate::store::excerpt::{MONITOR, SLOWLOG, excerpt};
 use crate::store::monitors::MonitoredCommand;
 use crate::store::statistics::CommandCounters;
-use crate::table::{self, Access, Call, Handler};
+use crate::table::{self, Access, Call, Command, Handler};
 
 /// Of a command with more keys, evenly spaced ones are sampled.
 const SAMPLED_KEYS_MAX: usize = 64;
@@ -90,14 +90,33 @@ impl Recorder {
 
     #[inline(always)]
     pub fn start(&mut self, call: &Call, session: &Session) -> Trace {
-        let address = std::ptr::from_ref(call.command).addr();
-        if self.last.0 != address {
-            self.last = (address, table::position(call.command));
-        }
-        let (command, started_us) = (self.last.1, self.clock_us());
+        let command = self.position(call.command);
+        let started_us = self.clock_us();
         self.channel.inbox.set_command(command, started_us);
         let has_job = matches!(call.command.handler, Handler::Key(_));
         Trace { command, started_us, words: (!has_job).then(|| Rc::new(Words::of(call, &session.client.bucket))) }
+    }
+
+    /// For all commands of a [run](super::run), which ends with `last`.
+    pub fn start_run(&mut self, last: &'static Command, began: Moment) -> Trace {
+        let command = self.position(last);
+        let started_us = (began - self.opened).as_micros() as u64;
+        self.channel.inbox.set_command(command, started_us);
+        Trace { command, started_us, words: None }
+    }
+
+    #[inline(always)]
+    fn position(&mut self, command: &'static Command) -> usize {
+        let address = std::ptr::from_ref(command).addr();
+        if self.last.0 != address {
+            self.last = (address, table::position(command));
+        }
+        self.last.1
+    }
+
+    /// Whether [`Recorder::observe`] may return something.
+    pub fn is_observed(&self) -> bool {
+        self.channel.node.stats.workload.sampler.is_active() || self.channel.shared.monitors.is_active()
     }
 
     /// Leaves the time so far out of the command's duration.
@@ -143,12 +162,29 @@ impl Recorder {
     /// `job_words` is called only for a slow command.
     #[inline(always)]
     pub fn finish(&mut self, trace: &Trace, reply: &Reply, job_words: impl FnOnce() -> Option<Words>) {
+        self.count(trace, error_message(reply), job_words);
+    }
+
+    #[inline(always)]
+    pub fn finish_in_run(
+        &mut self,
+        run: &Trace,
+        command: &'static Command,
+        error: Option<&[u8]>,
+        words: impl FnOnce() -> Option<Words>,
+    ) {
+        let trace = Trace { command: self.position(command), started_us: run.started_us, words: None };
+        self.count(&trace, error, words);
+    }
+
+    #[inline(always)]
+    fn count(&mut self, trace: &Trace, error: Option<&[u8]>, job_words: impl FnOnce() -> Option<Words>) {
         let duration_us = self.clock_us() - trace.started_us;
         let Channel { node, shared, .. } = &*self.channel;
         let counters = &shared.statistics.commands[trace.command];
         counters.calls.fetch_add(1, Relaxed);
         counters.duration_us.fetch_add(duration_us, Relaxed);
-        if let Some(message) = error_message(reply) {
+        if let Some(message) = error {
             counters.failed.fetch_add(1, Relaxed);
             shared.statistics.count_error(message);
         }

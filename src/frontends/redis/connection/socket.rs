@@ -41,6 +41,11 @@ impl Input {
         self.parser.next(&mut self.buffer, if is_trusted { trusted } else { UNAUTHENTICATED })
     }
 
+    /// Whether the buffer begins with a command, or with a part of one.
+    pub(super) fn has_new_command(&self) -> bool {
+        !self.buffer.is_empty() && self.parser.is_between_commands()
+    }
+
     /// Puts back the command that [`Input::next`] has just returned.
     pub(super) fn put_back(&mut self, words: Vec<Bytes>) {
         let rest = std::mem::take(&mut self.buffer);
@@ -120,6 +125,15 @@ impl Socket {
         if self.stall.get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT))).as_mut().poll(cx).is_ready() {
             self.fail(io::Error::other("it sends commands without reading the replies (limits.message_bytes_max)"));
             cx.waker().wake_by_ref();
+        }
+    }
+
+    /// Reads what did not fit in the buffer, until that has `bytes_max`.
+    pub fn read_rest(&mut self, cx: &mut Context, bytes_max: usize) {
+        while self.has_filled_buffer && !self.is_input_closed && self.input.buffer.len() < bytes_max {
+            if self.poll_read(cx).is_pending() {
+                return;
+            }
         }
     }
 

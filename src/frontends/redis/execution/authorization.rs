@@ -17,10 +17,13 @@ pub fn authorize(call: &Call, session: &mut Session) -> CommandResult<()> {
         return Ok(());
     }
     session.ensure_logged_in()?;
-    if session.caller().is_unrestricted() && session.users.current().acl_users().is_empty() {
-        return Ok(());
-    }
-    authorize_user(call, session)
+    if is_unrestricted(session) { Ok(()) } else { authorize_user(call, session) }
+}
+
+/// Whether a session that has logged in may run every command.
+#[inline]
+pub fn is_unrestricted(session: &mut Session) -> bool {
+    session.caller().is_unrestricted() && session.users.current().acl_users().is_empty()
 }
 
 fn authorize_user(call: &Call, session: &mut Session) -> CommandResult<()> {

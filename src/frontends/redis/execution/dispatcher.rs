@@ -9,9 +9,9 @@ use kv_node::redis::SlotMap;
 use kv_node::redis::mailbox::Mailbox;
 use kv_resp::{Protocol, Reply};
 
-use super::authorization::authorize;
+use super::authorization::{authorize, is_unrestricted};
 use super::data_path::DataPath;
-use super::full_bucket::check_room;
+use super::full_bucket::{check_room, has_room};
 use super::plan::Plan;
 use super::prefetch::{must_wait, prefetch};
 use super::scripts::StagedScripts;
@@ -135,6 +135,27 @@ impl Dispatcher {
             contain(call.command.name, || self.accept(call)).unwrap_or_else(|panic| Err(self.close_after(panic)))
         });
         accepted.map_err(|error| self.reject(error))
+    }
+
+    /// Whether [`Dispatcher::dispatch`] would only forward each command that
+    /// [needs no plan](super::transactional::forward::needs_no_plan), all to the same shard.
+    pub fn only_forwards(&mut self) -> bool {
+        let session = &self.session;
+        let client = &session.client;
+        let has_read_quorum = client.options.r.is_some() || client.options.pr.is_some();
+        self.transaction.is_none()
+            && self.subscriptions.is_none()
+            && self.redirects.is_none()
+            && !self.has_renames
+            && session.muted_replies == 0
+            && session.caching_exceptions() == 0
+            && client.tracker.is_none()
+            && !has_read_quorum
+            && DataPath::of(client) == DataPath::Transactional
+            && !client.is_sharded()
+            && has_room(client)
+            && !session.caller().is_stranger()
+            && is_unrestricted(&mut self.session)
     }
 
     /// The panic may have left the session in an inconsistent state.

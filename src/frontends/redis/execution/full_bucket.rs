@@ -47,6 +47,12 @@ pub fn check_room(call: &Call, client: &Client) -> CommandResult<()> {
     check_call(call, client.node().is_full(&client.bucket))
 }
 
+/// Whether [`check_room`] accepts every call.
+pub fn has_room(client: &Client) -> bool {
+    let node = client.node();
+    check_replicas(client).is_ok() && !node.ring.load().buckets.any_has_importer() && !node.is_full(&client.bucket)
+}
+
 #[cold]
 fn check_importer(call: &Call, client: &Client) -> CommandResult<()> {
     let may_write_elsewhere = match call.command.name {

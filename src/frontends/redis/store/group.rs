@@ -6,12 +6,12 @@
 use std::future::poll_fn;
 use std::pin::pin;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use kv_core::bucket::Eviction;
 use kv_core::containment;
 use kv_core::key::Key;
 use kv_core::limits::Limits;
-use kv_core::request::{Answer, Edited, Failure, Kind};
+use kv_core::request::{Failure, Kind};
 use kv_core::shard::Shard;
 use kv_node::NodeHandle;
 use kv_node::runtime::env::now;
@@ -45,9 +45,10 @@ pub enum StepKind {
 /// Within the reply of an `Exec`, this byte and a position among the messages stand for the reply of `PUBLISH`.
 pub const RECEIVERS: u8 = 0;
 
+#[inline]
 pub fn put_step(out: &mut BytesMut, kind: StepKind, protocol: Protocol, put_strings: impl FnOnce(&mut BytesMut)) {
     strings::put_with(out, |out| {
-        out.put_slice(&[kind as u8, protocol as u8]);
+        out.extend_from_slice(&[kind as u8, protocol as u8]);
         put_strings(out);
     });
 }
@@ -61,7 +62,18 @@ pub fn parse_step(mut step: Bytes) -> Option<(StepKind, Protocol, Strings)> {
     let kinds =
         [StepKind::Command, StepKind::Watch, StepKind::Exec, StepKind::EventFilter, StepKind::Script, StepKind::Search];
     let kind = *kinds.get(usize::from(kind))?;
-    Some((kind, if protocol == Protocol::Resp3 as u8 { Protocol::Resp3 } else { Protocol::Resp2 }, Strings(step)))
+    Some((kind, protocol_of(protocol), Strings(step)))
+}
+
+/// Like [`parse_step`], for [`StepKind::Command`] only.
+#[inline]
+pub fn parse_command_step(step: &[u8]) -> Option<(Protocol, &[u8])> {
+    let ([kind, protocol], words) = step.split_first_chunk()?;
+    (*kind == StepKind::Command as u8).then(|| (protocol_of(*protocol), words))
+}
+
+fn protocol_of(code: u8) -> Protocol {
+    if code == Protocol::Resp3 as u8 { Protocol::Resp3 } else { Protocol::Resp2 }
 }
 
 /// Decodes a leader's reply in RESP2, or one that differs from RESP2 only in its nulls.
@@ -149,7 +161,7 @@ impl Client {
     pub async fn submit(
         &self,
         shard: Shard,
-        steps: BytesMut,
+        steps: impl Into<Bytes>,
         kind: Kind,
         interrupt: Option<Interrupt<'_>>,
     ) -> Result<LeaderReplies, Failure> {
@@ -157,7 +169,7 @@ impl Client {
         let began = now();
         let may_block = interrupt.is_some();
         let context = self.caller.grants().map(|grants| denials::encode_context(&grants));
-        let request = LeaderRequest::new(Language::Redis, context.unwrap_or_default(), steps.freeze());
+        let request = LeaderRequest::new(Language::Redis, context.unwrap_or_default(), steps.into());
         let request = LeaderRequest { tracker: self.tracker, no_touch: self.no_touch, ..request };
         let submission = Submission { request, kind, options: &self.options, deadline: None, interrupt };
         let mut submitted = pin!(slot.submit(submission));
@@ -170,12 +182,13 @@ impl Client {
         let took = (!may_block).then(|| began.elapsed());
         match &result {
             Ok(LeaderReplies { replies, .. }) => {
-                let found = Ok(Answer::Edited(Edited { done: true, before: None, number: 0, context: None }));
-                let missed = Ok(Answer::Read { values: vec![], context: None, replicas: vec![] });
-                for reply in replies.clone() {
-                    let is_miss = kind == Kind::Read && matches!(&reply[..], b"$-1\r\n" | b"_\r\n");
-                    slot.group().record(kind, took, if is_miss { &missed } else { &found });
+                let mut count = 0;
+                let mut misses = 0;
+                for reply in strings::slices(&replies.0) {
+                    count += 1;
+                    misses += u64::from(kind == Kind::Read && matches!(reply, b"$-1\r\n" | b"_\r\n"));
                 }
+                self.node().stats.record_commands(kind, took, count, misses);
             }
             // The leader does not know why the read was cancelled.
             Err(Failure::Invalid(_)) if kind == Kind::Read && self.channel.inbox.is_abandoned() => {

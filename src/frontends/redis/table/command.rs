@@ -315,7 +315,7 @@ impl Command {
         self.gather.is_some()
     }
 
-    pub(super) fn accepts(&self, words: usize) -> bool {
+    pub fn accepts(&self, words: usize) -> bool {
         if self.arity < 0 { words as i64 >= -self.arity } else { words as i64 == self.arity }
     }
 

@@ -44,6 +44,11 @@ impl Sampler {
         if self.is_active.load(Relaxed) { self.draw_active() } else { None }
     }
 
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.is_active.load(Relaxed)
+    }
+
     #[cold]
     fn draw_active(&self) -> Option<u64> {
         let number = self.requests.fetch_add(1, Relaxed);

@@ -41,7 +41,8 @@ impl<R: Requester> Executor<R> {
         let of_keys = header.cleanup_due_ms().filter(|_| !cleanup.has_failed);
         let of_indexes = (header.totals.indexes.tasks > 0).then_some(cleanup.index_tasks_due_ms);
         let due_ms = of_keys.into_iter().chain(of_indexes).min();
-        due_ms.filter(|_| layers.open_bytes() + self.reply_bytes < self.cleanup_bytes_max())
+        drop(layers);
+        due_ms.filter(|_| self.open_bytes() + self.reply_bytes < self.cleanup_bytes_max())
     }
 
     /// Cleanup leaves the rest of a batch to requests.
@@ -52,7 +53,7 @@ impl<R: Requester> Executor<R> {
     pub(super) fn clean_up(&mut self) {
         let turn_end = self.transaction.turn_end().max(self.cleanup_until);
         while self.transaction.header.cleanup_due_ms().is_some_and(|due_ms| due_ms <= self.transaction.now_ms())
-            && self.transaction.layers.lock().open_bytes() < self.cleanup_bytes_max()
+            && self.open_bytes() < self.cleanup_bytes_max()
             && !self.transaction.cleanup.has_failed
             && !self.transaction.is_past(turn_end)
         {
@@ -65,8 +66,8 @@ impl<R: Requester> Executor<R> {
     }
 
     pub(super) fn may_evict(&self) -> bool {
-        let Transaction { evictor, header, layers, .. } = &self.transaction;
-        evictor.is_due(&header.totals) && layers.lock().open_bytes() < self.cleanup_bytes_max()
+        let Transaction { evictor, header, .. } = &self.transaction;
+        evictor.is_due(&header.totals) && self.open_bytes() < self.cleanup_bytes_max()
     }
 
     pub(super) fn evict(&mut self) {
@@ -103,7 +104,7 @@ impl<R: Requester> Executor<R> {
         let mut is_stalled = None;
         while self.has_index_tasks()
             && self.transaction.cleanup.index_tasks_due_ms <= now_ms
-            && self.transaction.layers.lock().open_bytes() < self.cleanup_bytes_max()
+            && self.open_bytes() < self.cleanup_bytes_max()
             && !self.transaction.is_past(turn_end)
         {
             let after = self.transaction.cleanup.index_task.clone();

@@ -72,10 +72,13 @@ impl<R: Requester> Executor<R> {
         }
         let client = request.tracker.map(|tracker| (origin, tracker));
         self.transaction.take_dependency();
-        for step in Strings(request.steps.clone()) {
+        let mut steps = Strings(request.steps.clone());
+        for index in 0.. {
+            let Some(step) = steps.next() else { break };
+            self.warm_up_steps(index, &step, &steps.0);
             let result = self.transact_for(client, |transaction, replies| {
                 let start = replies.len();
-                run_step(request, step, transaction, replies)?;
+                run_step(request, step.clone(), transaction, replies)?;
                 let is_read = transaction.is_committed_read()?;
                 if !is_read {
                     transaction.roll_back();

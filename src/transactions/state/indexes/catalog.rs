@@ -241,6 +241,8 @@ impl Transaction {
         &mut self,
         Definitions { revision, list }: Definitions,
     ) -> Result<(), Abort> {
+        // A build reads the records of hashes, which are always stored from now on.
+        self.require_stored_records()?;
         self.encode_all()?;
         let catalog = self.catalog()?;
         if revision < catalog.revision || catalog.indexes.iter().map(|index| index.definition()).eq(&list) {

@@ -84,7 +84,7 @@ impl Transaction {
         let key = self.area(key).start;
         let sum = new.map_or(0, |new| checksum(&key, new));
         self.header.totals.digest ^= sum ^ old.map_or(0, |old| checksum(&key, old));
-        self.put(key, new.map(|new| [&sum.to_be_bytes(), new].concat().into()).unwrap_or_default())
+        self.put(key, new.map(|new| [&sum.to_be_bytes(), new].concat()).unwrap_or_default())
     }
 
     pub(super) fn set_entry(&mut self, key: &[u8], new: Option<&[u8]>) -> Result<(), Abort> {

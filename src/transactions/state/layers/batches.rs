@@ -1,16 +1,13 @@
 //! Turns the open layer into a batch for the log, and applies committed batches.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::collection::{PageError, PageResult};
-use kv_core::{blob, mutant};
+use kv_core::mutant;
 
 use super::{Layers, Pairs, SharedLayers, Speculation};
+use crate::state::entry::{Entry, HashedKey};
 use crate::state::{Batch, BatchId, delta, keys, strings};
-
-const COMPACT_BYTES_MAX: usize = 500;
 
 impl Layers {
     /// Makes the open layer the proposed one, if there is a change. The previous batch must have been applied.
@@ -18,16 +15,18 @@ impl Layers {
         let Speculation { term, open, proposed, created, header, .. } = &mut self.speculation;
         // Requests have skipped the expired entries, so the next leader must start from this time.
         let records_time = header.has_expired_entries() && header.time_ms > self.header.time_ms;
-        let term = term.filter(|_| !open.values.is_empty() || records_time)?;
+        let term = term.filter(|_| !open.entries.is_empty() || records_time)?;
         let is_resident = header.totals.bytes <= self.resident_bytes_max as u64;
-        let (changes, deltas) = open.encode(|key| match self.committed.values.get(key) {
+        let (changes, deltas) = open.encode(|key| match self.committed.get(key) {
             _ if !may_use_deltas => None,
-            None if is_resident && keys::parse_page(key).is_some() => {
-                self.frozen.values.get(key).cloned().or_else(|| self.cache.get(key))
+            None if is_resident && keys::parse_page(key.bytes).is_some() => {
+                self.frozen.get(key).or_else(|| self.cache.peek(key))
             }
-            recent => recent.cloned(),
+            recent => recent,
         });
-        *proposed = std::mem::take(open);
+        // The proposed layer is empty, and may have a table that fits the next batch.
+        let next = if proposed.entries.is_empty() { std::mem::take(proposed) } else { Default::default() };
+        *proposed = std::mem::replace(open, next);
         let base = header.batch;
         header.batch = BatchId { term, number: base.number + 1 };
         header.log_bytes += (Batch::OVERHEAD_BYTES + changes.len() + deltas.len()) as u64;
@@ -51,12 +50,10 @@ impl Layers {
         }
         self.pins.before_apply(batch, &self.committed);
         if self.has_proposed(term, batch) {
-            for (key, value) in Arc::unwrap_or_clone(std::mem::take(&mut self.speculation.proposed).values) {
-                self.committed.insert(key, value);
-            }
+            self.speculation.proposed.move_to(&mut self.committed);
         } else {
-            for (key, value) in batch.changes().map(|(key, value)| (detached(key), detached(value))).chain(resolved) {
-                self.committed.insert(key, value);
+            for (key, value) in batch.changes().chain(resolved.iter().map(|(key, value)| (&key[..], &value[..]))) {
+                self.committed.insert(Entry::new(key, value));
             }
         }
         self.committed.log_bytes += Batch::OVERHEAD_BYTES + batch.bytes();
@@ -84,18 +81,10 @@ impl SharedLayers {
         }
         drop(layers);
         let resolve = |key, delta| {
-            let base = self.lock().get_committed(key)?;
+            let base = self.lock().get_committed(HashedKey::new(key))?;
             allowance::spend(base.len() / BYTES_PER_WORK_UNIT)?;
             delta::apply(&base, delta).ok_or(PageError::Missing)
         };
-        strings::pairs(&batch.deltas).map(|(key, delta)| (detached(key), resolve(key, delta))).collect()
-    }
-}
-
-/// A slice would keep its whole log entry in memory.
-fn detached(bytes: &[u8]) -> Bytes {
-    match bytes.len() {
-        1..=COMPACT_BYTES_MAX => blob::compact(bytes.len(), |room| room.copy_from_slice(bytes)),
-        _ => Bytes::copy_from_slice(bytes),
+        strings::pairs(&batch.deltas).map(|(key, delta)| (batch.deltas.slice_ref(key), resolve(key, delta))).collect()
     }
 }

@@ -12,6 +12,7 @@ use foldhash::HashMap;
 use kv_core::collection::{PageError, PageResult};
 
 use super::{Checkpointed, Layers, Page, SharedLayers, merge_pages, page_of};
+use crate::state::entry::{Entry, HashedKey};
 use crate::state::layer::Layer;
 use crate::state::{Batch, strings};
 
@@ -41,7 +42,10 @@ impl Pins {
         for pin in self.active.iter_mut().filter(|pin| pin.layer == self.newest) {
             for (key, _) in batch.changes().chain(strings::pairs(&batch.deltas)) {
                 if !pin.replaced.contains_key(key) {
-                    pin.replaced.insert(Bytes::copy_from_slice(key), committed.values.get(key).cloned());
+                    pin.replaced.insert(
+                        Bytes::copy_from_slice(key),
+                        committed.get(HashedKey::new(key)).map(Entry::shared_value),
+                    );
                 }
             }
         }
@@ -102,8 +106,11 @@ impl Checkpointed for PinnedView {
     fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>> {
         let mut found = None;
         self.for_each_layer(&mut |layer, pin| {
-            let value = pin.and_then(|pin| pin.replaced.get(key)).map_or(layer.values.get(key), Option::as_ref);
-            found = value.cloned().or(found.take());
+            let value = match pin.and_then(|pin| pin.replaced.get(key)) {
+                Some(earlier) => earlier.clone(),
+                None => layer.get(HashedKey::new(key)).map(Entry::shared_value),
+            };
+            found = value.or(found.take());
             Ok(())
         })?;
         if found.is_some() { Ok(found) } else { self.snapshot.get(key) }

@@ -60,7 +60,7 @@ fn record_of(object: &Bytes, conflict: Conflict, now_ms: u64) -> Result<Option<R
     let original = Collection::from_whole(&bytes).map_err(malformed)?;
     let mut copy = AnyContents::of(&original, now_ms).and_then(|live| live.to_collection()).map_err(malformed)?;
     let expires_ms = copy.stored_expiry(original.own_expiry(expires_ms));
-    Ok((!copy.is_vacant()).then_some(Record { value: Value::Collection(copy), metadata: None, expires_ms }))
+    Ok((!copy.is_vacant()).then_some(Record { value: copy.into(), metadata: None, expires_ms }))
 }
 
 /// A refusal does not roll the transaction back, so all checks precede the first change.

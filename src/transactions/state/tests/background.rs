@@ -56,7 +56,7 @@ impl Bucket {
             self.executor.run(Input { now_ms: self.now_ms, ..Input::default() });
             let ((batch, finished), mut layers) = (self.executor.seal(), self.layers.lock());
             assert!(batch.iter().all(|batch| layers.apply(self.term, batch, vec![])));
-            self.engine.0.0.lock().unwrap().extend(Arc::unwrap_or_clone(layers.freeze()));
+            self.engine.0.0.lock().unwrap().extend(layers.freeze().iter().map(pair_of));
             layers.end_checkpoint();
             assert_eq!(self.executor.read_error, None);
             if let Some(reply) = replies(finished).pop() {

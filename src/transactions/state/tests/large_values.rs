@@ -43,19 +43,19 @@ impl Leader {
 
 fn paged(transaction: &mut Transaction) -> PagedString {
     let Value::PagedString(string) = transaction.get(&NAME).unwrap().unwrap().value else { panic!("it is not paged") };
-    string
+    *string
 }
 
 fn write(transaction: &mut Transaction, offset: usize, bytes: &[u8]) {
     let mut string = paged(transaction);
     string.write(offset, bytes).unwrap();
-    let record = Record { value: Value::PagedString(string), metadata: None, expires_ms: None };
+    let record = Record { value: Value::PagedString(string.into()), metadata: None, expires_ms: None };
     transaction.set(&NAME, Some(record)).unwrap();
 }
 
 /// Returns the contents of the disk afterwards.
 fn checkpoint(layers: &SharedLayers, disk: &Disk, mut is_written: impl FnMut() -> bool) -> BTreeMap<Bytes, Bytes> {
-    let changes = BTreeMap::from_iter(Arc::unwrap_or_clone(layers.lock().freeze()));
+    let changes = BTreeMap::from_iter(layers.lock().freeze().iter().map(pair_of));
     layers.lock().end_checkpoint();
     let mut map = disk.0.lock().unwrap();
     map.extend(changes.into_iter().filter(|_| is_written()));
@@ -153,9 +153,13 @@ fn a_replay_over_any_part_of_a_checkpoint_gives_the_same_map() {
         log.push(leader.commit(|transaction| {
             let name = Bytes::from("set");
             let found = transaction.get(&name).unwrap().map(|record| record.value);
-            let mut set = if let Some(Value::Collection(set)) = found { set } else { Collection::new(Kind::Set) };
+            let mut set = if let Some(Value::Collection(set)) = found {
+                Arc::unwrap_or_clone(set)
+            } else {
+                Collection::new(Kind::Set)
+            };
             set.add_member(&noise(rng, 150)).unwrap();
-            let record = Record { value: Value::Collection(set), metadata: None, expires_ms: None };
+            let record = Record { value: set.into(), metadata: None, expires_ms: None };
             transaction.set(&name, (number != 40).then_some(record)).unwrap();
             write(transaction, rng.random_range(0..4) * 5000, &[rng.random_range(0..2)]);
         }));

@@ -1,5 +1,6 @@
 //! The keys that a transaction keeps decoded, so that a script's many commands on a collection encode it once.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use kv_core::id::Partition;
 use kv_core::key::Key;
 use kv_core::value::{Record, Value};
 
+use super::resident::UnstoredBase;
 use super::{Abort, ENTRY_COST, Transaction};
 use crate::state::{StoredRecord, keys};
 
@@ -26,19 +28,32 @@ pub(super) struct DecodedKeys {
 }
 
 pub(super) struct DecodedKey {
-    name: Bytes,
+    pub name: Bytes,
     partition: Partition,
     pub stored: Option<StoredRecord>,
     pub current: Option<Record>,
     pub is_changed: bool,
     /// The share of `current` in [`DecodedKeys::bytes`].
-    changed_bytes: usize,
+    pub changed_bytes: usize,
+    /// Set if earlier steps have changed the collection since `stored` was written.
+    pub unstored: Option<UnstoredBase>,
+    /// See [`Collection::item_bytes`].
+    pub loaded_item_bytes: usize,
 }
 
 impl DecodedKeys {
     pub fn clear(&mut self) {
         self.keys.clear();
         self.bytes = 0;
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    pub fn take_keys(&mut self) -> Vec<DecodedKey> {
+        self.bytes = 0;
+        std::mem::take(&mut self.keys)
     }
 
     /// Whether the oldest key must make room for another. A script can alternate between two keys of any size.
@@ -51,14 +66,26 @@ impl DecodedKeys {
 impl Transaction {
     /// Releases the memory of earlier commands, if they hold much.
     pub(super) fn begin_command(&mut self) -> Result<(), Abort> {
-        self.decoded.bytes += self.read_bytes.load(Ordering::Relaxed);
-        self.read_bytes.store(0, Ordering::Relaxed);
+        self.decoded.bytes += self.collect_read_bytes();
         self.check_time()?;
         self.limit_decoded()
     }
 
+    /// Returns the size of the pages that were read since the last call.
+    #[inline]
+    pub(super) fn collect_read_bytes(&mut self) -> usize {
+        let bytes = self.read_bytes.load(Ordering::Relaxed);
+        self.read_bytes.store(0, Ordering::Relaxed);
+        self.resident.add_loaded(bytes);
+        bytes
+    }
+
     fn limit_decoded(&mut self) -> Result<(), Abort> {
-        if self.decoded.bytes > self.settings.bytes_max / 4 { self.encode_all() } else { Ok(()) }
+        if self.decoded.bytes > self.settings.bytes_max / 4 {
+            self.encode_all()?;
+            self.resident.limit_memory();
+        }
+        Ok(())
     }
 
     /// Returns whether the key existed.
@@ -89,11 +116,42 @@ impl Transaction {
             self.decoded.keys[index..].rotate_left(1);
             return Ok(self.decoded.keys.last_mut().expect("the key was found"));
         }
-        self.use_slot_of(name)?;
         while self.decoded.is_full(self.settings.bytes_max / 2) {
             let oldest = self.decoded.keys.remove(0);
             self.encode(oldest)?;
         }
+        let (partition, stored) = self.look_up(name)?;
+        let mut key = DecodedKey {
+            name: name.clone(),
+            partition,
+            stored: None,
+            current: None,
+            is_changed: false,
+            changed_bytes: 0,
+            unstored: None,
+            loaded_item_bytes: 0,
+        };
+        if let Some(record) = &stored {
+            let value = match record.tree {
+                None => Value::String(record.value.clone()),
+                Some(tree) => self.decode_paged(record, tree, &mut key)?,
+            };
+            if record.is_expired(self.now_ms()) {
+                key.is_changed = true;
+                self.wakes_waiters = true;
+                self.notify_expired(name, value, record.expires_ms)?;
+            } else {
+                key.current = Some(Record { value, metadata: record.metadata.clone(), expires_ms: record.expires_ms });
+            }
+        }
+        key.stored = stored;
+        Ok(self.decoded.keys.push_mut(key))
+    }
+
+    /// Ignores the decoded keys.
+    #[inline]
+    pub(super) fn look_up(&mut self, name: &Bytes) -> Result<(Partition, Option<StoredRecord>), Abort> {
+        self.use_slot_of(name)?;
         allowance::spend(ENTRY_COST)?;
         let partition = self.partition_of(name);
         keys::write_record(&mut self.decoded.key_buffer, self.header.namespace, partition, name);
@@ -102,20 +160,12 @@ impl Transaction {
         if stored.as_ref().and_then(StoredRecord::deadline_ms).is_some_and(|at_ms| at_ms <= self.now_ms()) {
             self.depend_on_open_batch();
         }
-        let live = stored.as_ref().filter(|stored| !stored.is_expired(self.now_ms()));
-        let current = live.map(|stored| self.decode(stored)).transpose()?;
-        let is_changed = stored.is_some() && current.is_none();
-        if let Some(expired) = stored.as_ref().filter(|_| is_changed) {
-            self.wakes_waiters = true;
-            self.notify_expired(name, expired)?;
-        }
-        let key = DecodedKey { name: name.clone(), partition, stored, current, is_changed, changed_bytes: 0 };
-        Ok(self.decoded.keys.push_mut(key))
+        Ok((partition, stored))
     }
 
-    fn notify_expired(&mut self, name: &Bytes, record: &StoredRecord) -> Result<(), Abort> {
-        match self.decode(record)?.value {
-            Value::Collection(hash) if hash.own_expiry(record.expires_ms) != record.expires_ms => {
+    fn notify_expired(&mut self, name: &Bytes, value: Value, expires_ms: Option<u64>) -> Result<(), Abort> {
+        match value {
+            Value::Collection(hash) if hash.own_expiry(expires_ms) != expires_ms => {
                 self.notify(b'h', "hexpired", name)?;
                 self.notify(b'g', "del", name)
             }
@@ -123,31 +173,59 @@ impl Transaction {
         }
     }
 
-    fn decode(&self, stored: &StoredRecord) -> Result<Record, Abort> {
-        let value = match stored.tree {
-            None => Value::String(stored.value.clone()),
-            Some(_) if let Some(string) = self.paged_string(stored) => Value::PagedString(string),
-            Some(tree) => {
+    fn decode_paged(&mut self, record: &StoredRecord, tree: u64, key: &mut DecodedKey) -> Result<Value, Abort> {
+        if let Some(string) = self.paged_string(record) {
+            return Ok(Value::PagedString(string.into()));
+        }
+        let collection = match self.find_resident(record) {
+            Some((resident, unstored)) => {
+                key.unstored = unstored;
+                resident.clone()
+            }
+            None => {
                 let source = || Some((self.pages_of(tree), Key::bare("")));
-                Value::Collection(Collection::decode(&stored.value, source)?)
+                let decoded = Arc::new(Collection::decode(&record.value, source)?);
+                self.make_resident(record, &decoded);
+                decoded
             }
         };
-        Ok(Record { value, metadata: stored.metadata.clone(), expires_ms: stored.expires_ms })
+        key.loaded_item_bytes = collection.item_bytes();
+        Ok(Value::Collection(collection))
     }
 
+    /// Writes the step's changes so far to the open layer.
     pub(in crate::state) fn encode_all(&mut self) -> Result<(), Abort> {
+        self.drain_changed(Transaction::encode)
+    }
+
+    /// Like [`Transaction::encode_all`], at the end of the step.
+    pub(super) fn encode_or_stage_all(&mut self) -> Result<(), Abort> {
+        self.drain_changed(
+            |this, key| if this.can_stay_unstored(&key) { this.stage_unstored(key) } else { this.encode(key) },
+        )
+    }
+
+    #[inline]
+    fn drain_changed(
+        &mut self,
+        write: impl Fn(&mut Transaction, DecodedKey) -> Result<(), Abort>,
+    ) -> Result<(), Abort> {
         if !self.decoded.keys.iter().any(|key| key.is_changed) {
             self.decoded.clear();
             return Ok(());
         }
-        let mut keys = std::mem::take(&mut self.decoded.keys);
-        let result = keys.drain(..).try_for_each(|key| self.encode(key));
-        (self.decoded.keys, self.decoded.bytes) = (keys, 0);
+        let mut keys = self.decoded.take_keys();
+        let result = keys.drain(..).filter(|key| key.is_changed).try_for_each(|key| write(self, key));
+        self.decoded.keys = keys;
         result
     }
 
     fn encode(&mut self, key: DecodedKey) -> Result<(), Abort> {
-        let DecodedKey { name, partition, stored, current, is_changed: true, .. } = key else { return Ok(()) };
+        if !key.is_changed {
+            return Ok(());
+        }
+        self.stage_drop(&key);
+        let DecodedKey { name, partition, stored, current, .. } = key;
         let new = self.store_value(stored.as_ref(), current)?;
         self.replace(name, partition, stored, new)
     }

@@ -118,7 +118,6 @@ impl Transaction {
         }
         removed.iter().try_for_each(|branch| self.discard_branch(&tree.name, *branch))?;
         let mut changes = plan.removals.into_iter().map(|slot| (slot, Bytes::new())).chain(plan.puts);
-        // A slice would keep all of `new` in memory after its other pages have been overwritten.
-        changes.try_for_each(|(slot, page)| self.put(keys::page(&tree.name, slot), Bytes::copy_from_slice(&page)))
+        changes.try_for_each(|(slot, page)| self.put(keys::page(&tree.name, slot), page))
     }
 }

@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 use kv_core::request::{Failure, Kind};
 use kv_core::shard::Shard;
+use kv_node::runtime::env::Moment;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::{LeaderReplies, Resend};
 
@@ -10,7 +11,7 @@ use super::forwarded::Forwarded;
 use crate::arguments::weight;
 use crate::execution::script_inputs::Supplier;
 use crate::store::Client;
-use crate::table::{Access, Call, Gather};
+use crate::table::{Access, Call, Command, Flag, Gather, Handler};
 
 /// A script that names no key may pick another one each time that it runs.
 const REDIRECTS_MAX: usize = 8;
@@ -18,6 +19,24 @@ const REDIRECTS_MAX: usize = 8;
 /// Whether a replica other than the leader could run the command. Only the leader remembers the cursors of `SCAN`.
 pub fn is_plain_read(call: &Call) -> bool {
     call.command.access == Access::Read && call.command.gather != Some(Gather::Cursor)
+}
+
+/// Whether the plan of every call with a valid number of arguments is to forward it, in a bucket with one shard.
+pub fn needs_no_plan(command: &Command) -> bool {
+    let needs_check = |flag: &Flag| matches!(flag, Flag::Blocks(_) | Flag::ReadsStreams | Flag::MayStore | Flag::Waits);
+    matches!(command.handler, Handler::Key(_) | Handler::PerKey(..) | Handler::Multi(_))
+        && matches!(command.access, Access::Read | Access::Write | Access::Update)
+        && command.gather.is_none()
+        && !command.flags.iter().any(needs_check)
+        && !command.name.contains('|')
+}
+
+/// Whether a failure is the reply to all commands of a request that `began` then, or else only to the first.
+pub fn fails_whole_request(failure: &Failure, began: Moment, client: &Client) -> bool {
+    // A refusal concerns the first command, also one at its time limit. After a wait for the leader, the others would
+    // each wait as long again.
+    let was_slow = began.elapsed() >= client.node().config.node.timing.request_timeout();
+    failure.outcome_unknown() || was_slow && !matches!(failure, Failure::Invalid(_))
 }
 
 /// Returns the replies of the first calls. The others had no effect. All must be for the same shard.

@@ -17,6 +17,7 @@ use kv_transactions::state::{Abort, EventFilter, Interest, Progress, RedisSteps,
 use kv_wire::peer::TopicKind;
 
 use super::forwarded::Forwarded;
+use super::plain;
 use crate::commands::atomic::Database;
 use crate::commands::multi::Keyspace;
 use crate::commands::pubsub::check_size;
@@ -31,7 +32,7 @@ use crate::execution::scripts::{NOT_IN_SCRIPTS, READ_ONLY_SCRIPT, resolve_in_scr
 use crate::execution::slots::{ALL_SLOTS, cross_slot};
 use crate::execution::step::{Decomposed, KeyCall, check_pairs, decompose};
 use crate::store::denials::{self, Denials};
-use crate::store::group::{RECEIVERS, StepKind, parse_step};
+use crate::store::group::{RECEIVERS, StepKind, parse_command_step, parse_step};
 use crate::store::program::malformed;
 use crate::store::script_inputs::{Missing, ScriptInputs, Source};
 use crate::table::{Access, Call, Command, Flag, Handler, Join};
@@ -44,6 +45,9 @@ const LOOKUPS_PER_COMMAND: usize = 4096;
 /// # Errors
 /// If the transaction must be rolled back.
 fn execute(context: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mut BytesMut) -> Result<Progress, Abort> {
+    if context.is_empty() && plain::execute(&step, transaction, out)? {
+        return Ok(Progress::Done);
+    }
     let (grants, denials) = denials::decode_context(context);
     let settings = transaction.settings.clone();
     let database = Database { settings, transaction, grants, denials, abort: None, protocol: None };
@@ -103,8 +107,13 @@ fn declared_keys(step: Bytes) -> Vec<Bytes> {
     }
 }
 
+/// The first argument of a command is usually a key.
+fn likely_key(step: &[u8]) -> Option<&[u8]> {
+    strings::slices(parse_command_step(step)?.1).nth(1)
+}
+
 /// What the leader of a transactional bucket needs to run Redis commands.
-pub const STEPS: RedisSteps = RedisSteps { execute, declared_keys };
+pub const STEPS: RedisSteps = RedisSteps { execute, declared_keys, likely_key };
 
 struct StepRun<'a> {
     database: Database<'a>,
@@ -289,6 +298,7 @@ fn run(database: &mut Database, call: Call) -> CommandResult {
 
 fn run_unchecked(database: &mut Database, call: Call) -> CommandResult {
     if let Handler::PerKey(_, join) = call.command.handler {
+        database.transaction.warm_up(call.keys().map(|name| &name[..]));
         // No part may fail after another has written.
         call.keys().try_for_each(|name| database.check_name(name))?;
         let mut values = call.words.iter().step_by(2).skip(1).filter(|_| join == Join::Any);

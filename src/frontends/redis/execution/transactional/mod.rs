@@ -7,7 +7,8 @@
 //! 1. The [`planner`] keeps the command whole, and [`sharding`] picks the shard of `foo`. The command waits behind the
 //!    connection's earlier ones for that shard (`connection/batch.rs`).
 //! 2. [`forward`] encodes the commands that wait together as the *steps* of one request, and submits it through the
-//!    connection's request slot.
+//!    connection's request slot. If every command in its input would only be forwarded, the connection skips the
+//!    planner and encodes the steps itself (`connection/run.rs`).
 //!
 //! The rest is in `src/transactions`, except for step 5:
 //!
@@ -16,7 +17,8 @@
 //! 4. The leader's loop (`leader/request_loop.rs`) passes it to the `Executor` (`state/executor.rs`), which runs
 //!    requests one after another, on top of the changes that are not committed yet.
 //! 5. For each step, the executor calls [`leader::STEPS`] in this folder, which the daemon has passed to it. That
-//!    evaluates `semantics::strings::set` on the key's record, and encodes the reply.
+//!    evaluates `semantics::strings::set` on the key's record, and encodes the reply. `plain.rs` is a shortcut for the
+//!    usual case.
 //! 6. `Layers::seal` makes one Raft entry of the changed records of many requests, with their sequence numbers and
 //!    replies. On each replica, `Log::append` (`raft/log.rs`) hands it to the disk writer, which both paths share.
 //! 7. Once a majority has stored the entry, by default with an fsync, it is committed. The leader releases the replies
@@ -37,6 +39,7 @@ pub mod exec;
 pub mod forward;
 pub mod forwarded;
 pub mod leader;
+mod plain;
 pub mod planner;
 pub mod replay;
 pub mod scatter;

@@ -149,7 +149,7 @@ impl Entry<'_> {
         self.is_modified = true;
         self.state = match collection.is_vacant() {
             true => State::Absent,
-            false => State::Present(Record { value: Value::Collection(collection), metadata: None, expires_ms }),
+            false => State::Present(Record { value: collection.into(), metadata: None, expires_ms }),
         };
     }
 

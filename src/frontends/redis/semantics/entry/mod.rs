@@ -4,6 +4,8 @@ mod collection;
 mod notifications;
 mod string;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kv_core::bucket::OnSiblings;
 use kv_core::collection::merge::Counter;
@@ -96,7 +98,7 @@ impl<'a> Entry<'a> {
         let siblings = if let Err(Failure::Siblings { count }) = state.value(OnSiblings::Error) { count } else { 1 };
         let expires_ms = state.expires_ms();
         let newest = match state.collection()? {
-            Some(collection) => Some(Record { value: Value::Collection(collection), metadata: None, expires_ms }),
+            Some(collection) => Some(Record { value: collection.into(), metadata: None, expires_ms }),
             None => state
                 .value(OnSiblings::Newest)?
                 .map(|bytes| Record::string(bytes.clone(), state.metadata().cloned(), expires_ms)),
@@ -118,8 +120,10 @@ impl<'a> Entry<'a> {
 
     /// What to store, if the entry was modified.
     pub fn into_record(mut self) -> Option<Option<Record>> {
-        if let State::Present(Record { value: Value::Collection(collection), expires_ms, .. }) = &mut self.state {
-            *expires_ms = collection.stored_expiry(*expires_ms);
+        if let State::Present(Record { value: Value::Collection(collection), expires_ms, .. }) = &mut self.state
+            && collection.has_expiring_fields()
+        {
+            *expires_ms = Arc::make_mut(collection).stored_expiry(*expires_ms);
         }
         self.is_modified.then(|| if let State::Present(record) = self.state { Some(record) } else { None })
     }
@@ -186,7 +190,7 @@ impl<'a> Entry<'a> {
             counter.on_ttl_change(writer);
         }
         let ttl = match &mut record.value {
-            Value::Collection(collection) => collection.ttl_register(),
+            Value::Collection(collection) => Arc::make_mut(collection).ttl_register(),
             Value::String(_) | Value::PagedString(_) => self.counter.as_mut().map(Counter::ttl_register),
         };
         if let Some(ttl) = ttl {
@@ -254,7 +258,8 @@ impl<'a> Entry<'a> {
         let Setting { limits, now_ms, on_siblings } = self.setting;
         match self.state {
             _ if !self.is_modified => {}
-            State::Present(Record { value: Value::Collection(mut collection), expires_ms, .. }) => {
+            State::Present(Record { value: Value::Collection(collection), expires_ms, .. }) => {
+                let mut collection = Arc::unwrap_or_clone(collection);
                 let expires_ms = collection.stored_expiry(expires_ms);
                 state.set_collection(collection, expires_ms, self.wakes_waiters);
             }
