@@ -230,6 +230,13 @@ pub trait Engine: Ranges + 'static {
     /// outcome is unknown: the batch may be present when the engine is reopened.
     fn apply(&self, batch: Batch) -> Result<(), StorageError>;
 
+    /// Like [`Engine::apply`], but returns `None` and applies nothing if it might wait for a flush, a compaction or an
+    /// fsync.
+    #[doc(hidden)]
+    fn try_apply(&self, _batch: &Batch) -> Option<Result<(), StorageError>> {
+        None
+    }
+
     /// Like [`Engine::apply`], but may use the disk space that the engine keeps free. It is for the few small batches
     /// that a node must store in order to serve reads.
     #[doc(hidden)]

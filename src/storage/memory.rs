@@ -202,6 +202,10 @@ impl Engine for MemoryEngine {
         Ok(())
     }
 
+    fn try_apply(&self, batch: &Batch) -> Option<Result<(), StorageError>> {
+        Some(self.apply(batch.clone()))
+    }
+
     fn sync(&self) -> Result<(), StorageError> {
         let mut state = self.writable()?;
         if std::mem::take(&mut state.next_sync_fails) {

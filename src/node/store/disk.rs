@@ -1,21 +1,23 @@
 //! The disk writer: one thread that performs all of a node's storage writes, with group commit.
 //!
-//! A write can block indefinitely, so no event loop makes one. Replicas submit batches; the thread applies all queued
-//! batches as one, fsyncs once, and sends each replica a [`Flushed`] message. With `sync = "interval"` it replies after
-//! applying and fsyncs periodically. With `"never"` it leaves flushing to the operating system. In simulation, a task
-//! with random virtual latencies replaces the thread. A bulk write is applied in slices between the other batches.
+//! A write can block indefinitely, so event loops make none, except for `direct` ones. Replicas submit batches; the
+//! thread applies all queued batches as one, fsyncs once, and sends each replica a [`Flushed`] message. With
+//! `sync = "interval"` it replies after applying and fsyncs periodically. With `"never"` it leaves flushing to the
+//! operating system. In simulation, a task with random virtual latencies replaces the thread. A bulk write is applied
+//! in slices between the other batches.
 //!
 //! The [`Gate`] says whether the store accepts writes. While the disk is nearly full it accepts only those that free
 //! space, such as deletes. After a failed write or fsync it accepts none, because the disk's contents are unknown until
 //! a restart reads them. If the cause was a full disk, the node restarts itself once there is space.
 
 mod bulk;
+mod direct;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -23,6 +25,7 @@ use actix::Recipient;
 use bytes::Bytes;
 use kv_config::{StorageConfig, SyncPolicy};
 use kv_core::mutant;
+use kv_core::sync::lock;
 use kv_storage::{Batch, Engine, Space, StorageError, disk};
 use tokio::sync::{Notify, oneshot};
 
@@ -223,6 +226,9 @@ pub struct Disk {
     queue: Queue,
     backlog: Arc<Backlog>,
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
+    /// The thread holds the lock except while it waits for work.
+    writer: Weak<Mutex<Writer>>,
+    policy: SyncPolicy,
 }
 
 #[derive(Clone)]
@@ -267,21 +273,27 @@ impl Disk {
             gate: gate.clone(),
             markers: RefCell::default(),
             stats,
+            is_sync_scheduled: false,
+            is_finished: false,
+            direct_writes_from: now(),
         };
-        if env.has_threads() {
+        let writer = Arc::new(Mutex::new(writer));
+        let handle = Arc::downgrade(&writer);
+        let (queue, thread) = if env.has_threads() {
             // Requests may arrive before the thread's first check has ended.
-            writer.check_space();
+            lock(&writer).check_space();
             let (sender, receiver) = channel();
             let thread = std::thread::Builder::new()
                 .name("kv-disk".into())
-                .spawn(move || writer.run(receiver))
+                .spawn(move || Writer::run(&writer, receiver))
                 .expect("the operating system gives a thread");
-            let thread = Arc::new(Mutex::new(Some(thread)));
-            return (Disk { queue: Queue::Thread(sender), backlog, thread }, gate);
-        }
-        let queue = Arc::new((Mutex::new(vec![]), Notify::new()));
-        tasks::spawn(writer.run_simulated(queue.clone(), env.clone()));
-        (Disk { queue: Queue::Task(queue), backlog, thread: Arc::default() }, gate)
+            (Queue::Thread(sender), Some(thread))
+        } else {
+            let queue = Arc::new((Mutex::new(vec![]), Notify::new()));
+            tasks::spawn(Writer::run_simulated(writer, queue.clone(), env.clone()));
+            (Queue::Task(queue), None)
+        };
+        (Disk { queue, backlog, thread: Arc::new(Mutex::new(thread)), writer: handle, policy: config.sync }, gate)
     }
 
     /// Submits a batch. `replica` gets a [`Flushed`] once the batch is as durable as the sync policy requires.
@@ -379,86 +391,119 @@ struct Writer {
     /// The [`RejectionMarker`]s that are not written yet.
     markers: RefCell<BTreeMap<Bytes, u64>>,
     stats: Arc<Stats>,
+    /// With `sync = "interval"`: whether something has been applied since the last fsync.
+    is_sync_scheduled: bool,
+    is_finished: bool,
+    /// See [`Disk::try_write`].
+    direct_writes_from: Moment,
+}
+
+/// What the thread keeps from one group commit to the next.
+struct ThreadState {
+    synced_at: Moment,
+    checked_at: Moment,
+    bulk: BulkQueue,
+    /// An applied bulk write shares the fsync of the next group commit.
+    applied_bulk: Option<DiskJob>,
 }
 
 impl Writer {
-    fn run(self, queue: Receiver<ToThread>) {
-        let (mut synced, mut checked, mut dirty, mut finished) = (now(), now(), false, false);
-        // An applied bulk write shares the fsync of the next group commit.
-        let (mut bulk, mut applied_bulk) = (BulkQueue::default(), None);
-        self.check_health();
+    fn run(shared: &Mutex<Writer>, queue: Receiver<ToThread>) {
+        let mut state =
+            ThreadState { synced_at: now(), checked_at: now(), bulk: BulkQueue::default(), applied_bulk: None };
+        let mut writer = lock(shared);
+        writer.check_health();
         // The store may have enabled its features earlier, and may get no write. The next one reports a failure.
-        drop(self.raise_format());
-        while !finished || !bulk.is_empty() || applied_bulk.is_some() {
-            let wait = match dirty {
-                _ if !bulk.is_empty() || applied_bulk.is_some() => Duration::ZERO,
-                true => self.interval.saturating_sub(synced.elapsed()),
-                false => CHECK_INTERVAL,
+        drop(writer.raise_format());
+        loop {
+            let wait = if !state.bulk.is_empty() || state.applied_bulk.is_some() {
+                Duration::ZERO
+            } else if writer.is_finished {
+                break;
+            } else if writer.is_sync_scheduled {
+                writer.interval.saturating_sub(state.synced_at.elapsed())
+            } else {
+                CHECK_INTERVAL
             };
+            drop(writer);
             let received: Vec<ToThread> = match queue.recv_timeout(wait) {
                 Ok(first) => std::iter::once(first).chain(queue.try_iter()).collect(),
                 Err(RecvTimeoutError::Timeout) => vec![],
                 Err(RecvTimeoutError::Disconnected) => vec![ToThread::Finish],
             };
-            let mut batch = vec![];
-            for item in received {
-                match item {
-                    ToThread::Write(job) => batch.push(job),
-                    ToThread::FromReserve(job) => {
-                        self.write_from_reserve(job);
-                        dirty |= self.policy == SyncPolicy::Interval;
-                    }
-                    ToThread::Bulk(job, is_cancelled) => bulk.push(job, is_cancelled),
-                    ToThread::Finish => finished = true,
-                }
-            }
-            let request_bytes = batch.iter().map(|job| job.bytes).sum();
-            batch.extend(applied_bulk.take());
-            dirty |= self.policy == SyncPolicy::Interval && !batch.is_empty();
-            if !batch.is_empty() {
-                let applied = self.apply(&mut batch);
-                self.report(batch, applied.and_then(|()| self.sync_if_always()));
-            }
-            match bulk.advance(request_bytes, |slice| self.raise_format().and_then(|()| self.engine.apply(slice))) {
-                Some((job, Some(Ok(())))) => applied_bulk = Some(DiskJob { since: now(), ..job }),
-                Some((job, Some(Err(error)))) => self.report(vec![DiskJob { since: now(), ..job }], Err(error)),
-                Some((job, None)) => _ = self.backlog.bytes.fetch_sub(job.bytes, Ordering::Relaxed),
-                None => {}
-            }
-            if dirty && synced.elapsed() >= self.interval {
-                self.sync_unawaited();
-                (dirty, synced) = (false, now());
-            }
-            if checked.elapsed() >= CHECK_INTERVAL {
-                self.check_health();
-                checked = now();
-            }
+            writer = lock(shared);
+            writer.commit_group(received, &mut state);
+            writer.run_timers(&mut state);
         }
-        if self.policy != SyncPolicy::Never {
-            self.sync_unawaited();
+        if writer.policy != SyncPolicy::Never {
+            writer.sync_unawaited();
         }
     }
 
-    async fn run_simulated(self, queue: Arc<(Mutex<Vec<DiskJob>>, Notify)>, env: Env) {
+    /// Writes the received batches as one, and then a slice of a bulk write.
+    fn commit_group(&mut self, received: Vec<ToThread>, state: &mut ThreadState) {
+        let mut jobs = vec![];
+        for item in received {
+            match item {
+                ToThread::Write(job) => jobs.push(job),
+                ToThread::FromReserve(job) => {
+                    self.write_from_reserve(job);
+                    self.is_sync_scheduled |= self.policy == SyncPolicy::Interval;
+                }
+                ToThread::Bulk(job, is_cancelled) => state.bulk.push(job, is_cancelled),
+                ToThread::Finish => self.is_finished = true,
+            }
+        }
+        let request_bytes = jobs.iter().map(|job| job.bytes).sum();
+        jobs.extend(state.applied_bulk.take());
+        if !jobs.is_empty() {
+            self.is_sync_scheduled |= self.policy == SyncPolicy::Interval;
+            let applied = self.apply(&mut jobs);
+            self.report(jobs, applied.and_then(|()| self.sync_if_always()));
+        }
+        match state.bulk.advance(request_bytes, |slice| self.raise_format().and_then(|()| self.engine.apply(slice))) {
+            Some((job, Some(Ok(())))) => state.applied_bulk = Some(DiskJob { since: now(), ..job }),
+            Some((job, Some(Err(error)))) => self.report(vec![DiskJob { since: now(), ..job }], Err(error)),
+            Some((job, None)) => _ = self.backlog.bytes.fetch_sub(job.bytes, Ordering::Relaxed),
+            None => {}
+        }
+    }
+
+    fn run_timers(&mut self, state: &mut ThreadState) {
+        if self.is_sync_scheduled && state.synced_at.elapsed() >= self.interval {
+            self.sync_unawaited();
+            self.is_sync_scheduled = false;
+            state.synced_at = now();
+        }
+        if state.checked_at.elapsed() >= CHECK_INTERVAL {
+            self.check_health();
+            state.checked_at = now();
+        }
+    }
+
+    async fn run_simulated(shared: Arc<Mutex<Writer>>, queue: Arc<(Mutex<Vec<DiskJob>>, Notify)>, env: Env) {
         let mut rng = env.rng(0, Purpose::Disk);
+        let stats = lock(&shared).stats.clone();
+        let interval = lock(&shared).interval;
         loop {
             queue.1.notified().await;
             let mut jobs = std::mem::take(&mut *queue.0.lock().expect("no panic while the queue is locked"));
             if jobs.is_empty() {
                 continue;
             }
-            let result = self.apply(&mut jobs);
+            let result = lock(&shared).apply(&mut jobs);
             if mutant!(AnswerBeforeDurable) {
-                self.report(jobs, result);
-                tokio::time::sleep(self.interval).await;
-                self.sync_unawaited();
+                lock(&shared).report(jobs, result);
+                tokio::time::sleep(interval).await;
+                lock(&shared).sync_unawaited();
                 continue;
             }
-            self.stats.delays.begin_fsync();
+            stats.delays.begin_fsync();
             tokio::time::sleep(env.sync_latency(&mut rng)).await;
-            self.report(jobs, result.and_then(|()| self.sync_if_always()));
-            self.stats.delays.end_fsync();
-            self.check_space();
+            let writer = lock(&shared);
+            writer.report(jobs, result.and_then(|()| writer.sync_if_always()));
+            stats.delays.end_fsync();
+            writer.check_space();
         }
     }
 

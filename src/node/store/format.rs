@@ -21,6 +21,11 @@ impl FormatGuard {
         FormatGuard { features, home: Arc::downgrade(home), reached: Cell::new(0) }
     }
 
+    /// Whether [`FormatGuard::raise`] would do nothing.
+    pub(super) fn is_current(&self) -> bool {
+        self.features.directory_format() <= self.reached.get()
+    }
+
     /// Must succeed before each batch is applied. It waits for the disk once for each new format.
     pub(super) fn raise(&self) -> Result<(), StorageError> {
         let format = self.features.directory_format();

@@ -18,6 +18,8 @@ const TYPICAL_BYTES_MAX: u64 = 60 << 20;
 /// A memtable is also flushed once other keyspaces have flushed this much, because it keeps their journals from being
 /// deleted. That bounds what a restart replays.
 pub(super) const AGE_BYTES_MAX: u64 = 160 << 20;
+/// For the shortest entries.
+const MEMORY_PER_BYTE_MAX: u64 = 8;
 
 pub(super) struct MemtableLimits {
     /// For all memtables together.
@@ -49,6 +51,15 @@ impl MemtableLimits {
         }
         let old = Tree::ALL.into_iter().find(|tree| self.age_bytes[*tree as usize].load(Relaxed) >= AGE_BYTES_MAX);
         old.filter(|_| !view.is_flushing())
+    }
+
+    /// Whether a small batch of this size may make a flush [due](MemtableLimits::due_for_flush).
+    pub fn may_fill(&self, view: &View, batch_bytes: u64) -> bool {
+        let sizes = Tree::ALL.map(|tree| memory_bytes(&view.tree(tree).memtables[0]));
+        let added = batch_bytes * MEMORY_PER_BYTE_MAX;
+        sizes.iter().any(|bytes| bytes + added >= self.next_bytes.load(Relaxed))
+            || sizes.iter().sum::<u64>() + added >= self.total_bytes / 2
+            || self.age_bytes.iter().any(|age| age.load(Relaxed) >= AGE_BYTES_MAX)
     }
 
     /// Call it with the view from before the memtable of `flushed` was sealed.

@@ -278,6 +278,23 @@ impl Engine for FjallEngine {
         store.writer().apply(batch)
     }
 
+    fn try_apply(&self, batch: &Batch) -> Option<Result<(), StorageError>> {
+        let store = &*self.store;
+        let view = store.view.load();
+        let bytes = batch.bytes() as u64;
+        // At the start of a flush, fjall fsyncs the journal while it holds the lock that a batch needs.
+        let may_flush = view.is_flushing() || store.memtables.may_fill(&view, bytes);
+        if may_flush || throttle::pressure(&view, &store.memtables) > 0.0 || store.is_poisoned() {
+            return None;
+        }
+        let writer = store.try_writer()?;
+        let mut batch = batch.clone();
+        Some(batch.check().and_then(|()| self.reserve.admit(&store.path, bytes)).and_then(|()| {
+            store.meter.on_apply(&mut batch);
+            writer.apply(batch)
+        }))
+    }
+
     fn apply_from_reserve(&self, mut batch: Batch) -> Result<(), StorageError> {
         batch.check()?;
         reserve::admit_essential(&self.store.path, batch.bytes() as u64)?;

@@ -96,6 +96,10 @@ impl Store {
         Writer { store: self, _writing: lock(&self.writing) }
     }
 
+    pub fn try_writer(&self) -> Option<Writer<'_>> {
+        Some(Writer { store: self, _writing: self.writing.try_lock().ok()? })
+    }
+
     /// Publishes the results of flushes and compactions.
     pub fn refresh(&self) {
         let view = self.view.load_full();

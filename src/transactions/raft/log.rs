@@ -329,7 +329,9 @@ impl RaftLogStorage<Types> for Arc<Log> {
             self.storage.put(&mut batch, BOUNDS, bounds);
             (first, is_own_batch)
         };
-        if is_own_batch && !self.storage.is_closed() {
+        if is_own_batch && self.storage.try_write_log(&batch) {
+            drop(writing);
+        } else if is_own_batch && !self.storage.is_closed() {
             self.unflushed.send_replace(first);
             let log = self.clone();
             tasks::spawn(async move {

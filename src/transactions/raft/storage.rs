@@ -192,6 +192,11 @@ impl Storage {
         written
     }
 
+    /// Like [`Storage::write_log`], if that is possible without a wait. See [`kv_node::store::disk::Disk::try_write`].
+    pub fn try_write_log(&self, batch: &Batch) -> bool {
+        !self.is_closed() && self.host.is_only_node() && self.host.services.disk.try_write(batch)
+    }
+
     pub fn has_rejected_log_write(&self) -> bool {
         self.has_rejected_log_write.load(Ordering::Relaxed)
     }
