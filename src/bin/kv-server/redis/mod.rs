@@ -11,6 +11,7 @@ mod access;
 mod databases;
 mod directory;
 mod dump;
+mod fsync;
 mod listeners;
 mod memory;
 mod node;

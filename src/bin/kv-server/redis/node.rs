@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kv_cli_runtime::quoted;
 use kv_client::{Builder, Client};
-use kv_config::Settings;
+use kv_config::{EngineKind, Settings};
 use kv_listener::Frontend;
 use kv_node::NodeHandle;
 use kv_node::runtime::tasks;
@@ -73,6 +73,9 @@ pub fn run(mut settings: Settings, mut dump: Dump, parts: Parts) -> ExitCode {
     settings.configure(|config| {
         config.node.resp.password.clone_from(&options.password);
         warnings.extend(files::raise_limit(&mut config.node));
+        if let Some(relaxed) = options.relaxed_fsync.filter(|_| config.node.storage.engine != EngineKind::Memory) {
+            relaxed.log_difference(config.node.storage.sync, parts.directory.path.clone());
+        }
     });
     for warning in warnings {
         log::warn!("{warning}");

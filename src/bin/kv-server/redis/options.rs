@@ -10,6 +10,7 @@ use std::str::FromStr;
 use kv_redis::Behavior;
 use kv_transactions::state::EventFilter;
 
+use super::fsync::RelaxedFsync;
 use super::syntax::{COMMAND_LINE, Directive};
 use super::{Result, access, memory, persistence, unmapped};
 
@@ -41,6 +42,7 @@ pub struct Options {
     /// Known once the directory is open.
     pub behavior: Behavior,
 
+    pub relaxed_fsync: Option<RelaxedFsync>,
     pub replicas_min: u32,
     pub events: EventFilter,
     pub slow_threshold_us: Option<i64>,
@@ -168,6 +170,9 @@ impl Options {
 
             "dir" => self.dir = path()?.filter(|dir| dir.is_dir()).ok_or("the directory does not exist")?,
             "dbfilename" => self.dump = file_name(one()?)?,
+            "appendfsync" if let Some(relaxed) = one().ok().and_then(RelaxedFsync::named) => {
+                self.relaxed_fsync = Some(relaxed);
+            }
 
             "min-replicas-to-write" | "min-slaves-to-write" => self.replicas_min = number(one()?, 0..=i32::MAX as u32)?,
             "notify-keyspace-events" => {

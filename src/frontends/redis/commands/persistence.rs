@@ -71,16 +71,24 @@ fn change(apply: impl FnOnce() + 'static) -> Change {
 }
 
 fn get_fsync(session: &Session) -> String {
-    let is_durable = session.node().config.node.storage.sync == SyncPolicy::Always;
-    if is_durable { "always" } else { "everysec" }.into()
+    match session.node().config.node.storage.sync {
+        SyncPolicy::Always => "always",
+        SyncPolicy::Interval => "everysec",
+        SyncPolicy::Never => "no",
+    }
+    .into()
 }
 
 /// A request for less durability is already met.
 fn set_fsync(session: &Session, value: &str) -> CommandResult<Change> {
-    match &*value.to_ascii_lowercase() {
-        "always" if get_fsync(session) != "always" => Err(invalid("appendfsync", "storage.sync is read at startup")),
-        "always" | "everysec" | "no" => Ok(change(|| ())),
-        _ => Err(invalid("appendfsync", "argument(s) must be one of the following: everysec, always, no")),
+    let durability =
+        |name: &str| ["no", "everysec", "always"].iter().position(|known| known.eq_ignore_ascii_case(name));
+    match durability(value) {
+        None => Err(invalid("appendfsync", "argument(s) must be one of the following: everysec, always, no")),
+        wanted if wanted > durability(&get_fsync(session)) => {
+            Err(invalid("appendfsync", "storage.sync is read at startup"))
+        }
+        Some(_) => Ok(change(|| ())),
     }
 }
 
