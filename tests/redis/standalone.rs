@@ -6,6 +6,7 @@ mod copies;
 mod dumps;
 mod operations;
 mod rehearsal;
+mod shortcuts;
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};

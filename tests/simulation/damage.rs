@@ -217,6 +217,10 @@ impl Engine for Damageable<dyn Engine> {
         Ok(())
     }
 
+    fn try_apply(&self, batch: &Batch) -> Option<Result<(), StorageError>> {
+        Some(self.apply(batch.clone()))
+    }
+
     fn sync(&self) -> Result<(), StorageError> {
         self.inner.sync()
     }

@@ -74,8 +74,10 @@ const LARGE_VALUES: &[Mutant] = &[Mutant::DropVisibleExtent, Mutant::ApplyDeltaT
 
 const INDEXES: &[Mutant] = &[Mutant::KeepStaleIndexEntry, Mutant::CommitAfterPanic];
 
+const SHARED_PAGES: &[Mutant] = &[Mutant::KeepChangesOfFailedStep, Mutant::SkipDirectWrite];
+
 fn is_explored(mutant: &Mutant) -> bool {
-    [EXPLORED, LASTING, CLUSTER_CLIENTS, DATABASES, LARGE_VALUES, INDEXES].concat().contains(mutant)
+    [EXPLORED, LASTING, CLUSTER_CLIENTS, DATABASES, LARGE_VALUES, INDEXES, SHARED_PAGES].concat().contains(mutant)
 }
 
 /// Each mutant, and seeds that have exposed it. A search tries them first, so an outdated seed costs only time.
@@ -183,6 +185,8 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::CommitAfterPanic, &[0]),
     (Mutant::TrustUnusedDatabase, &[0]),
     (Mutant::LimitEachDatabase, &[0]),
+    (Mutant::KeepChangesOfFailedStep, &[0]),
+    (Mutant::SkipDirectWrite, &[0]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.
@@ -194,6 +198,8 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         _ if CLUSTER_CLIENTS.contains(&mutant) => Plan::explore(40 * seed + 36),
         _ if DATABASES.contains(&mutant) => Plan::explore(40 * seed + 10_032),
         _ if INDEXES.contains(&mutant) => Plan::explore(20 * seed + 10_004),
+        Mutant::KeepChangesOfFailedStep => Plan::explore(20 * seed + 10_000),
+        Mutant::SkipDirectWrite => Plan::explore(40 * seed + 10_013),
         _ if LARGE_VALUES.contains(&mutant) => {
             let mut plan = Plan { has_lasting_faults: false, ..Plan::explore(20 * seed + 8) };
             plan.set_faults(&[Kind::Reboot]);
@@ -581,6 +587,11 @@ fn exploration_catches_the_mutants_of_lasting_faults() {
 #[test]
 fn exploration_catches_the_mutants_of_large_values() {
     check_all(|mutant| LARGE_VALUES.contains(mutant));
+}
+
+#[test]
+fn exploration_catches_the_mutants_of_shared_pages() {
+    check_all(|mutant| SHARED_PAGES.contains(mutant));
 }
 
 #[test]

@@ -80,6 +80,7 @@ pub struct Plan {
     pub has_databases: bool,
     pub has_large_values: bool,
     pub has_indexes: bool,
+    pub has_shared_pages: bool,
 }
 
 impl Plan {
@@ -159,6 +160,7 @@ impl Plan {
             has_databases: false,
             has_large_values: false,
             has_indexes: false,
+            has_shared_pages: false,
         }
     }
 

@@ -20,7 +20,7 @@ use crate::alone::alone;
 use crate::cluster::{COPY, LWW, SimCluster};
 use crate::explore::census::Census;
 use crate::explore::recovery::Recovery;
-use crate::explore::{cluster_clients, databases, durability, indexes, large_values, lasting};
+use crate::explore::{cluster_clients, databases, durability, indexes, large_values, lasting, shared_pages};
 use crate::judge::{judge, wait_until_whole};
 use crate::machine::Machine;
 use crate::nemesis::{CLOCK_JUMP_MS, Kind, LATENCY_MAX, LATENCY_MIN, Nemesis};
@@ -402,6 +402,9 @@ async fn judge_workloads(stage: &Stage) -> turmoil::Result {
         }
         if plan.has_large_values && verdict.is_ok() {
             verdict = large_values::finish(plan, recorder).await;
+        }
+        if plan.has_shared_pages && verdict.is_ok() {
+            verdict = shared_pages::finish(plan, recorder).await;
         }
         if verdict.is_err() || plan.is_destructive() {
             *stage.verdict.borrow_mut() = Some(verdict);

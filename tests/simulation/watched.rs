@@ -98,6 +98,10 @@ impl Engine for WatchedEngine {
         Ok(())
     }
 
+    fn try_apply(&self, batch: &Batch) -> Option<Result<(), StorageError>> {
+        Some(self.apply(batch.clone()))
+    }
+
     fn sync(&self) -> Result<(), StorageError> {
         let records = std::mem::take(&mut *self.unsynced.lock().unwrap());
         self.engine.sync()?;

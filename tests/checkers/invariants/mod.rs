@@ -50,7 +50,7 @@
 //! The Cluster clients of `make explore` catch ScanCurrentSlots, RedirectToFormerPrimary and EvictFromLargestShard. Its
 //! large values catch DropVisibleExtent, ApplyDeltaToAnyBase and KeepSimilarChunk, and its searches
 //! KeepStaleIndexEntry. Its planted panics catch CommitAfterPanic, and its databases TrustUnusedDatabase and
-//! LimitEachDatabase.
+//! LimitEachDatabase. Its shared pages catch KeepChangesOfFailedStep and SkipDirectWrite.
 //!
 //! Four more mutants affect only the coordination service and are caught by `tests/simulation/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.

@@ -77,12 +77,12 @@ impl Model {
     }
 }
 
-fn eval(command: &str, script: &str) -> String {
+pub(super) fn eval(command: &str, script: &str) -> String {
     let call = format!("local function call(name, key, ...) return redis.call(name, '{KEY_PREFIX}-' .. key, ...) end");
     format!("{command} \"{call} {script}\" 0")
 }
 
-async fn send(node: u32, may_be_stale: bool, lines: &[String]) -> Option<Reply> {
+pub(super) async fn send(node: u32, may_be_stale: bool, lines: &[String]) -> Option<Reply> {
     send_all(node, may_be_stale, lines).await?.pop()
 }
 
@@ -129,16 +129,25 @@ pub async fn run(nodes: u32, duration: Duration, seed: u64) -> Result<(), String
 }
 
 pub async fn finish(plan: &Plan, recorder: &Recorder) -> Result<(), String> {
+    read_each_replica(plan, async |node| Ok(read(node, true, plan.seed).await?.is_some())).await?;
+    check_no_damage(plan, recorder)
+}
+
+/// Calls `read` for every node, until at least one of them has answered.
+pub(super) async fn read_each_replica(
+    plan: &Plan,
+    read: impl AsyncFn(u32) -> Result<bool, String>,
+) -> Result<(), String> {
     let mut attempts = 0..FINAL_READ_ATTEMPTS;
     let mut is_readable = false;
     while !is_readable {
-        attempts.next().ok_or("no node can read the large values")?;
+        attempts.next().ok_or(format!("no node can read database {DATABASE}"))?;
         sleep(RETRY_PAUSE).await;
         for node in 1..=plan.node_count() {
-            is_readable |= read(node, true, plan.seed).await?.is_some();
+            is_readable |= read(node).await?;
         }
     }
-    check_no_damage(plan, recorder)
+    Ok(())
 }
 
 /// Requires that no replica has needed a repair, unless a fault has changed its disk.

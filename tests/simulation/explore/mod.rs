@@ -9,7 +9,8 @@
 //! 4. One run in three ends with [`lasting`] faults, under which a healthy majority must serve its clients.
 //!
 //! One run in 40 has [`cluster_clients`] in place of the other Redis workloads, and another has [`databases`]. One in
-//! ten adds [`large_values`], and another adds [`indexes`] and [`panics`].
+//! ten adds [`large_values`], another [`indexes`] and [`panics`], and a third [`shared_pages`]. A quarter of those kill
+//! a single node that does not fsync.
 //!
 //! [`search`] runs fresh seeds in parallel. Any change to the nodes or the plans changes what a seed does in detail.
 
@@ -24,6 +25,7 @@ mod panics;
 mod plans;
 pub mod recovery;
 mod search;
+pub mod shared_pages;
 
 use std::collections::BTreeMap;
 

@@ -19,7 +19,7 @@ fn witness() -> String {
 }
 
 /// Keeps the messages of the planted panics out of a run's output.
-fn hide_messages() {
+pub fn hide_messages() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let print = std::panic::take_hook();

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use kv::config::SyncPolicy;
 use kv_checkers::history::Fault;
 use kv_core::bucket::{BucketSettings, CollectionMode, Conflict, QuorumSize};
 use rand::rngs::StdRng;
@@ -12,7 +13,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::durability::MERGING_DATABASE;
-use super::{Exploration, SnapshotUse, cluster_clients, databases, indexes, large_values};
+use super::{Exploration, SnapshotUse, cluster_clients, databases, indexes, large_values, shared_pages};
 use crate::collection_workload::keys::{AWAITED, MOVED, STORED, TRANSIENT};
 use crate::nemesis::{Bursts, Kind, LeaderFault, NetworkFault};
 use crate::operator::Deed;
@@ -81,6 +82,9 @@ impl Plan {
         if seed % 40 == 32 && seed >= RECORDED_SEEDS {
             return plan.with_databases(rng);
         }
+        if seed % 40 == 13 && seed >= RECORDED_SEEDS {
+            return plan.with_single_node_without_fsync(rng).with_shared_pages(false);
+        }
         let is_destructive = !seed.is_multiple_of(4);
         let mut plan = if is_destructive { plan.with_any_losses(rng) } else { plan.with_one_loss_at_most(rng) };
         // A removal within seconds could hit a healthy node, before a badly connected leader has resigned.
@@ -92,8 +96,34 @@ impl Plan {
         match seed % 20 {
             8 | 9 => plan.with_large_values(),
             4 | 19 if seed >= RECORDED_SEEDS => plan.with_indexes(),
+            0 | 13 if seed >= RECORDED_SEEDS => plan.with_shared_pages(is_destructive),
             _ => plan,
         }
+    }
+
+    fn with_shared_pages(mut self, may_lose_writes: bool) -> Plan {
+        self.has_shared_pages = true;
+        self.exploration.as_mut().expect("the plan explores").buckets.extend([large_values::bucket()]);
+        let nodes = self.node_count();
+        let duration = self.habits.duration;
+        let seed = self.seed;
+        self.script = Some(Rc::new(move |_| Box::pin(shared_pages::run(nodes, duration, seed, may_lose_writes))));
+        self
+    }
+
+    /// The node writes its log on the event loop. A kill must lose nothing, so no fault destroys data.
+    fn with_single_node_without_fsync(mut self, rng: &mut StdRng) -> Plan {
+        self.nodes = 1;
+        self.configure = |config| config.node.storage.sync = SyncPolicy::Never;
+        self.set_faults(&[Kind::Kill]);
+        self.temper.fault_max = Duration::from_millis(300);
+        self.habits.duration *= 2;
+        let buckets = buckets(rng, 1, false);
+        let snapshots = SnapshotUse::default();
+        // The checks of a run that is not destructive need three replicas.
+        self.exploration =
+            Some(Exploration { is_destructive: true, snapshots, partitions: 4, replication: 1, buckets });
+        self
     }
 
     fn with_indexes(mut self) -> Plan {
@@ -341,6 +371,7 @@ pub fn describe(plan: &Plan) -> String {
         ("databases on demand", plan.has_databases),
         ("large values", plan.has_large_values),
         ("indexes", plan.has_indexes),
+        ("shared pages", plan.has_shared_pages),
         ("zones", plan.zones.is_some()),
         ("reaping", plan.grace_ms.is_some()),
         ("automatic removal", plan.auto_remove_ms.is_some()),
