@@ -157,9 +157,12 @@ impl Stats {
         self.requests[place(kind, Outcome::of(result))].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts the commands of one request to a leader, all of which have succeeded. `misses` of them found no value.
+    /// Counts commands of one request to a leader, all of which have succeeded. `misses` of them found no value.
     #[doc(hidden)]
     pub fn record_commands(&self, kind: Kind, took: Option<Duration>, count: u64, misses: u64) {
+        if count == 0 {
+            return;
+        }
         let is_read = kind == Kind::Read;
         self.add(if is_read { Counter::Reads } else { Counter::Writes }, count);
         if let Some(took) = took {

@@ -99,6 +99,18 @@ async fn a_pipeline_keeps_its_order_however_it_is_cut_and_mixed() {
 }
 
 #[tokio::test]
+async fn reads_count_as_hits_and_misses_in_a_pipeline_that_writes() {
+    let mut server = Server::new();
+    let mut redis = server.start("--databases 1").await;
+    // `PING` keeps the second pipeline from taking the connection's shortcut.
+    for (pipeline, count) in [("SET a 1; GET a; GET b", 1), ("SET a 1; GET a; GET b; PING", 2)] {
+        redis.last_reply(pipeline).await;
+        let counts = [format!(r"keyspace_hits:{count}\r"), format!(r"keyspace_misses:{count}\r")];
+        assert_contains(&redis.ask("INFO stats").await, &counts.each_ref().map(String::as_str));
+    }
+}
+
+#[tokio::test]
 async fn a_kill_loses_no_acknowledged_write_without_fsync() {
     let mut server = Server::new();
     let mut acknowledged = 0;

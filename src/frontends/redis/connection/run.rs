@@ -38,6 +38,12 @@ struct RunCommand {
     end: usize,
 }
 
+impl RunCommand {
+    fn is_read(&self) -> bool {
+        self.command.access == Access::Read
+    }
+}
+
 impl Run {
     /// `None` if the input has a command that must be planned. The pipeline then sends it together with the others.
     pub fn parse(input: &[u8], client: &Client, protocol: Protocol) -> Option<Run> {
@@ -68,8 +74,7 @@ impl Run {
             end += peeked.bytes;
             commands.push(RunCommand { command, end });
         }
-        let is_read = commands.iter().all(|one| one.command.access == Access::Read);
-        let kind = if is_read { Kind::Read } else { Kind::Write };
+        let kind = if commands.iter().all(RunCommand::is_read) { Kind::Read } else { Kind::Write };
         (!commands.is_empty()).then(|| Run { steps: steps.freeze(), commands, kind, protocol })
     }
 
@@ -86,7 +91,8 @@ impl Run {
         let began = now();
         let last = self.commands[self.len() - 1].command;
         let started = background.pipeline.recorder.start_run(last, began);
-        let mut submitted = pin!(client.submit(Shard::ONLY, self.steps.clone(), self.kind, None));
+        let reads = self.commands.iter().map(RunCommand::is_read);
+        let mut submitted = pin!(client.submit_mixed(Shard::ONLY, self.steps.clone(), self.kind, reads, None));
         let result = poll_fn(|cx| {
             let result = submitted.as_mut().poll(cx);
             if result.is_pending() {

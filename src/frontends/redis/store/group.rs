@@ -158,18 +158,30 @@ impl Client {
     }
 
     /// Runs the first of `steps`, or more. A connection must have only one such request for each shard at a time.
-    pub async fn submit(
+    pub fn submit(
         &self,
         shard: Shard,
-        steps: impl Into<Bytes>,
+        steps: BytesMut,
         kind: Kind,
+        interrupt: Option<Interrupt<'_>>,
+    ) -> impl Future<Output = Result<LeaderReplies, Failure>> {
+        self.submit_mixed(shard, steps.freeze(), kind, std::iter::repeat(kind == Kind::Read), interrupt)
+    }
+
+    /// Like [`Client::submit`]. For the statistics, `reads` says of each step whether it only reads.
+    pub async fn submit_mixed(
+        &self,
+        shard: Shard,
+        steps: Bytes,
+        kind: Kind,
+        reads: impl Iterator<Item = bool>,
         interrupt: Option<Interrupt<'_>>,
     ) -> Result<LeaderReplies, Failure> {
         let slot = self.channel.slot(&self.bucket, shard)?;
         let began = now();
         let may_block = interrupt.is_some();
         let context = self.caller.grants().map(|grants| denials::encode_context(&grants));
-        let request = LeaderRequest::new(Language::Redis, context.unwrap_or_default(), steps.into());
+        let request = LeaderRequest::new(Language::Redis, context.unwrap_or_default(), steps);
         let request = LeaderRequest { tracker: self.tracker, no_touch: self.no_touch, ..request };
         let submission = Submission { request, kind, options: &self.options, deadline: None, interrupt };
         let mut submitted = pin!(slot.submit(submission));
@@ -182,13 +194,16 @@ impl Client {
         let took = (!may_block).then(|| began.elapsed());
         match &result {
             Ok(LeaderReplies { replies, .. }) => {
-                let mut count = 0;
+                let mut read_count = 0;
+                let mut write_count = 0;
                 let mut misses = 0;
-                for reply in strings::slices(&replies.0) {
-                    count += 1;
-                    misses += u64::from(kind == Kind::Read && matches!(reply, b"$-1\r\n" | b"_\r\n"));
+                for (reply, is_read) in strings::slices(&replies.0).zip(reads) {
+                    read_count += u64::from(is_read);
+                    write_count += u64::from(!is_read);
+                    misses += u64::from(is_read && matches!(reply, b"$-1\r\n" | b"_\r\n"));
                 }
-                self.node().stats.record_commands(kind, took, count, misses);
+                self.node().stats.record_commands(Kind::Read, took, read_count, misses);
+                self.node().stats.record_commands(kind, took, write_count, 0);
             }
             // The leader does not know why the read was cancelled.
             Err(Failure::Invalid(_)) if kind == Kind::Read && self.channel.inbox.is_abandoned() => {

@@ -45,12 +45,13 @@ pub async fn run_commands(
     mut calls: impl Iterator<Item = (&Forwarded, Protocol)> + Clone,
 ) -> Result<Vec<Reply>, Failure> {
     let mut steps = BytesMut::with_capacity(calls.clone().map(|(one, _)| weight(&one.call.words)).sum());
-    let kind = if calls.clone().all(|(one, _)| is_plain_read(&one.call)) { Kind::Read } else { Kind::Write };
+    let reads = calls.clone().map(|(one, _)| is_plain_read(&one.call));
+    let kind = if reads.clone().all(|is_read| is_read) { Kind::Read } else { Kind::Write };
     for (one, protocol) in calls.clone() {
         one.encode(protocol, &mut steps);
     }
     let Some((first, protocol)) = calls.next() else { return Ok(vec![]) };
-    let mut replies = client.submit(first.shard, steps, kind, None).await?;
+    let mut replies = client.submit_mixed(first.shard, steps.freeze(), kind, reads, None).await?;
     if replies.resend.is_some() {
         let encode = |calls: &[(Forwarded, Protocol)], out: &mut BytesMut| calls[0].0.encode(protocol, out);
         replies =
