@@ -134,6 +134,16 @@ impl Leader {
         Some(Executed { outcome, index: applied_index(&self.replica), receivers: vec![], holders: vec![] })
     }
 
+    /// Call it after the cache has shrunk. An executor that is locked follows in its next run.
+    pub fn on_smaller_cache(&self) {
+        if let Some(executor) = self.executor.get().and_then(Weak::upgrade)
+            && let Ok(_turn) = self.replica.machine.turn.try_lock()
+            && let Ok(mut executor) = executor.try_lock()
+        {
+            executor.follow_cache_size();
+        }
+    }
+
     fn input(&self, executor: &Executor<Requester>) -> Input {
         let host = &self.replica.storage.host;
         Input {

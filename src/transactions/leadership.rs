@@ -292,6 +292,9 @@ impl Leadership {
 
     fn set_cache_bytes(&self, bytes: usize) {
         let Some(removed) = self.replica.machine.layers.lock().resize_cache(bytes) else { return };
+        if let Some((leader, _)) = &self.leader {
+            leader.on_smaller_cache();
+        }
         if self.group.host.node().env.has_threads()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {

@@ -212,6 +212,17 @@ impl<R: Requester> Executor<R> {
         true
     }
 
+    /// Frees memory after the cache has shrunk, without waiting for the next run.
+    pub fn follow_cache_size(&mut self) {
+        let cache_bytes = self.transaction.layers.lock().cache_bytes();
+        self.transaction.enable_resident(cache_bytes);
+    }
+
+    #[cfg(test)]
+    pub(super) fn resident_count(&self) -> usize {
+        self.transaction.resident_count()
+    }
+
     fn end_run(&mut self) {
         self.transaction.layers.lock().speculation.header = self.transaction.header;
     }

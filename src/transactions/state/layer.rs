@@ -15,6 +15,8 @@ use super::{Pairs, delta, strings};
 /// An entry's share of a hash table.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
 const REUSED_CAPACITY_MAX: usize = 8 << 10;
+/// The table that a layer keeps for the next batch has room for one entry for this many bytes of the cache.
+const CACHE_BYTES_PER_REUSED_ENTRY: usize = 4 << 10;
 /// Entries per scan.
 pub(super) const SCAN_STEP: usize = 32;
 /// The work units of adding a key to an index.
@@ -71,10 +73,11 @@ impl Layer {
     }
 
     /// Moves all entries to a lower layer. Keeps a small table, which the next batch would have to grow again.
-    pub fn move_to(&mut self, lower: &mut Layer) {
+    pub fn move_to(&mut self, lower: &mut Layer, cache_bytes: usize) {
         let mut entries = std::mem::take(self).entries;
         let table = entries.to_mut();
-        let is_reusable = table.capacity() <= REUSED_CAPACITY_MAX.min(8 * table.len());
+        let capacity_max = REUSED_CAPACITY_MAX.min(cache_bytes / CACHE_BYTES_PER_REUSED_ENTRY);
+        let is_reusable = table.capacity() <= capacity_max.min(8 * table.len());
         // A table that grew while it received entries in the order of their hashes would have many collisions.
         if lower.entries.len() < table.len() {
             lower.entries.to_mut().reserve(table.len());

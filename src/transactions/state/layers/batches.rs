@@ -50,7 +50,7 @@ impl Layers {
         }
         self.pins.before_apply(batch, &self.committed);
         if self.has_proposed(term, batch) {
-            self.speculation.proposed.move_to(&mut self.committed);
+            self.speculation.proposed.move_to(&mut self.committed, self.cache.bytes_max());
         } else {
             for (key, value) in batch.changes().chain(resolved.iter().map(|(key, value)| (&key[..], &value[..]))) {
                 self.committed.insert(Entry::new(key, value));

@@ -297,3 +297,16 @@ fn a_read_of_unstored_changes_waits_for_their_commit() {
     replicas.start("numbers list1");
     assert_eq!(replicas.executor.take_reads().len(), 1);
 }
+
+#[test]
+fn an_idle_leader_drops_its_collections_when_the_cache_shrinks() {
+    let mut replicas = Replicas::new(64 << 20);
+    for step in ["rpush list0 0 1000", "lpush list0 7 1"] {
+        replicas.start(step);
+        replicas.commit();
+    }
+    assert_eq!(replicas.executor.resident_count(), 1);
+    replicas.leader.lock().resize_cache(1000);
+    replicas.executor.follow_cache_size();
+    assert_eq!(replicas.executor.resident_count(), 0);
+}

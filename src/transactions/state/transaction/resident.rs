@@ -96,8 +96,17 @@ pub(super) struct UnstoredBase {
 impl Transaction {
     /// Lets the following steps keep collections resident, in a leader with a cache of this size.
     pub(in crate::state) fn enable_resident(&mut self, cache_bytes: usize) {
+        let memory_max = (cache_bytes / CACHE_DIVISOR).min(MEMORY_MAX);
+        let earlier_max = std::mem::replace(&mut self.resident.memory_max, memory_max);
         self.resident.is_enabled = true;
-        self.resident.memory_max = (cache_bytes / CACHE_DIVISOR).min(MEMORY_MAX);
+        if memory_max < earlier_max {
+            self.resident.unload();
+        }
+    }
+
+    #[cfg(test)]
+    pub(in crate::state) fn resident_count(&self) -> usize {
+        self.resident.by_tree.len()
     }
 
     /// Stores and drops all.
