@@ -20,7 +20,7 @@ RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --
 .PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all \
 	compat release-check verify fix sim explore chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked \
 	bench-join bench-overload bench-peers bench-size bench-regions bench-instructions bench-plan bench-backup \
-	bench-latency clean-data
+	bench-latency bench-single clean-data
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -140,6 +140,9 @@ bench-join: build ## measure request latency and transfer speed while a node joi
 
 bench-overload: build ## measure throughput, latency, memory and recovery at twice the sustainable load (1 minute)
 	@$(BIN)/kv-bench overload --dir $(TARGET)
+
+bench-single: build ## run redis-benchmark on one node, and on Redis and Kvrocks if they are installed (15 minutes)
+	@$(BIN)/kv-bench single --dir $(TARGET)
 
 bench-peers: build ## run the same workload on Redis, Kvrocks and etcd, if they are installed (7 minutes)
 	@$(BIN)/kv-bench peers --dir $(TARGET)

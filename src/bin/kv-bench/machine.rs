@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
@@ -22,6 +22,11 @@ pub fn disk_usage(path: &Path) -> Result<f64, BenchError> {
         Ok(path.metadata()?.blocks())
     }
     Ok(512.0 * blocks(path).map_err(BenchError::io(format!("measure {}", path.display())))? as f64)
+}
+
+/// A program in the directory of `kv-bench`.
+pub fn program_beside(name: &str) -> Result<PathBuf, BenchError> {
+    Ok(std::env::current_exe().map_err(BenchError::io("locate kv-bench"))?.with_file_name(name))
 }
 
 /// A child process that is killed when this is dropped.

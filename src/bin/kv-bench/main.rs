@@ -27,6 +27,7 @@ mod save;
 mod scale;
 mod setup;
 mod shards;
+mod single;
 mod size;
 mod start;
 mod turns;
@@ -51,6 +52,7 @@ Examples:
   kv-bench collections --dir .                 CPU time and memory of hashes, sorted sets and lists by size
   kv-bench unauthenticated --dir .             Latency during a flood of handshakes and failed logins
   kv-bench instructions get set                Instructions per request, which repeat on a busy machine
+  kv-bench single --dir .                      One node beside Redis and Kvrocks, measured with redis-benchmark
   kv-bench peers --dir .                       Comparison with Redis, Kvrocks and etcd, if they are installed
   kv-bench peers --transactions --dir .        A transactional bucket beside an ordinary one and Redis
   kv-bench peers --jobs --dir .                CPU time and written bytes of bitmaps, leaderboards and queues
@@ -92,8 +94,10 @@ enum Command {
     /// Measure request latency while unauthenticated clients flood a TLS cluster with connections
     #[command(name = "strangers", visible_alias = "unauthenticated")]
     Unauthenticated(unauthenticated::Unauthenticated),
-    /// Count the instructions that three nodes execute for one request; needs valgrind
+    /// Count the instructions that the nodes execute for one request; needs valgrind
     Instructions(instructions::Instructions),
+    /// Compare kv-server redis with one Redis and one Kvrocks in the tests of redis-benchmark
+    Single(single::Single),
     /// Compare KV with Redis, Kvrocks and etcd, each on three servers
     Peers(peers::Peers),
     /// Measure the latency, CPU time and thread wake-ups of one request at a time, beside Redis
@@ -165,6 +169,7 @@ async fn main() -> ExitCode {
         Command::Collections(collections) => Box::pin(collections.execute()),
         Command::Unauthenticated(flood) => Box::pin(flood.execute()),
         Command::Instructions(instructions) => Box::pin(instructions.execute()),
+        Command::Single(single) => Box::pin(single.execute()),
         Command::Peers(peers) => Box::pin(peers.execute()),
         Command::Cost(cost) => Box::pin(cost.execute()),
         Command::Latency(latency) => Box::pin(latency.execute()),

@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use crate::BenchError;
 use crate::driver::{self, Credentials, Interface};
 use crate::instructions::callgrind::Callgrind;
-use crate::machine::{self, MemoryMib};
+use crate::machine::{self, MemoryMib, program_beside};
 
 /// The only user of a cluster that requires TLS.
 const USER: &str = "bench";
@@ -172,7 +172,7 @@ impl Nodes {
         let directory = TempDir::with_prefix_in("kv-bench-", below.unwrap_or(&std::env::temp_dir()))
             .map_err(BenchError::io("create a directory for the nodes"))?;
         let cluster = ProcessCluster::prepare(setup, directory).map_err(BenchError::io("configure the nodes"))?;
-        let server = std::env::current_exe().map_err(BenchError::io("locate kv-bench"))?.with_file_name("kv-server");
+        let server = program_beside("kv-server")?;
         Ok(Nodes { cluster, addresses: Vec::new(), user: None, server, uses_callgrind: false })
     }
 

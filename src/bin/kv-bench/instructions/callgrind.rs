@@ -11,6 +11,8 @@ const PROFILE: &str = "profile-";
 const EVENT_LOOP: &str = "-01";
 /// Only the disk thread calls the functions of this module.
 const ENGINE_WRITE: &str = "fjall::batch::";
+/// A worker thread runs the long batches of a transactional bucket.
+const EXECUTOR: &str = "kv_transactions::state::executor::";
 /// Every event loop calls the functions of this crate.
 const RUNTIME: &str = "tokio::";
 
@@ -22,8 +24,10 @@ impl Callgrind {
     pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new("valgrind");
         command.args(["--quiet", "--tool=callgrind", "--instr-atstart=no", "--separate-threads=yes"]);
-        command.args(["--fair-sched=yes", "--vgdb-poll=500", &self.pipes()]);
-        command.arg(format!("--callgrind-out-file={}%p", self.0.join(PROFILE).display())).arg(program);
+        command.args(["--fair-sched=yes", "--vgdb-poll=500"]).arg(program);
+        // Valgrind reads these paths later, when `kv-server redis` has overwritten the command line with its title.
+        let profile = format!("--callgrind-out-file={}%p", self.0.join(PROFILE).display());
+        command.env("VALGRIND_OPTS", format!("{} {profile}", self.pipes()));
         command
     }
 
@@ -44,7 +48,7 @@ impl Callgrind {
         Ok(())
     }
 
-    /// The instructions of the event loops and the disk threads since the last call.
+    /// The instructions of the threads that serve requests, since the last call.
     pub fn take_count(&self, processes: &[u32]) -> Result<u64, BenchError> {
         self.control(processes, &["dump"])?;
         let profiles = self.take_profiles().map_err(BenchError::io("read callgrind's profiles"))?;
@@ -75,7 +79,8 @@ impl Profile {
     /// Zero for a background thread.
     fn request_instructions(&self) -> u64 {
         let total = self.text.lines().rev().find_map(|line| line.strip_prefix("totals:")?.trim().parse().ok());
-        total.filter(|_| self.name.ends_with(EVENT_LOOP) || self.text.contains(ENGINE_WRITE)).unwrap_or(0)
+        let serves_requests = [ENGINE_WRITE, EXECUTOR].iter().any(|module| self.text.contains(module));
+        total.filter(|_| self.name.ends_with(EVENT_LOOP) || serves_requests).unwrap_or(0)
     }
 }
 

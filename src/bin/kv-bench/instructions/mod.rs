@@ -1,4 +1,4 @@
-//! `kv-bench instructions`: the instructions that three nodes execute for one pipelined request.
+//! `kv-bench instructions`: the instructions that three nodes, or a [`single`] one, execute for one pipelined request.
 //!
 //! Unlike a time, this count repeats on a busy machine, so it shows changes of one percent. To make it repeat:
 //!
@@ -9,6 +9,7 @@
 //!   out occasional work.
 
 pub mod callgrind;
+mod single;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -19,6 +20,7 @@ use kv_core::key::Key;
 use kv_core::request::Options;
 use serde::Serialize;
 
+use self::callgrind::Callgrind;
 use crate::BenchError;
 use crate::driver::{self, Commands, Credentials, Interface, Line};
 use crate::nodes::Nodes;
@@ -43,6 +45,8 @@ enum Request {
     Incr,
     Hset,
     Zadd,
+    SingleLpush,
+    SingleHset,
 }
 
 impl Request {
@@ -50,11 +54,15 @@ impl Request {
         self.to_possible_value().map(|value| value.get_name().into()).unwrap_or_default()
     }
 
+    fn is_for_single_node(self) -> bool {
+        matches!(self, Request::SingleLpush | Request::SingleHset)
+    }
+
     /// The size of the value; `None` for a read.
     fn value_bytes(self) -> Option<usize> {
         match self {
             Request::Get | Request::NativeGet => None,
-            Request::Set | Request::NativePut => Some(100),
+            Request::Set | Request::NativePut | Request::SingleLpush | Request::SingleHset => Some(100),
             Request::Incr | Request::Hset | Request::Zadd => Some(10),
         }
     }
@@ -107,16 +115,16 @@ impl Instructions {
             let has_budget = self.budget.iter().any(|(limited, _)| limited == request);
             self.requests.is_empty() && self.budget.is_empty() || self.requests.contains(request) || has_budget
         };
-        let mut nodes = Nodes::start_under_callgrind(self.server.clone())?;
-        nodes.wait_until_ready().await?;
-        tokio::time::sleep(SETTLING_TIME).await;
-        let keys = driver::balanced_keys(nodes.addresses(), KEYS_PER_NODE).await?;
-        Load::open(&nodes, Request::Set, &keys).await?.warm_up().await?;
+        let chosen = Request::value_variants().iter().copied().filter(is_chosen);
+        let (for_single, for_cluster): (Vec<_>, Vec<_>) = chosen.partition(|request| request.is_for_single_node());
         let mut rows = vec![];
-        for request in Request::value_variants().iter().copied().filter(is_chosen) {
-            rows.push(Row { request, instructions: count(&nodes, request, &keys).await? });
+        if !for_cluster.is_empty() {
+            rows.extend(count_on_cluster(self.server.clone(), &for_cluster).await?);
         }
-        let line = |row: &Row| format!("{:<10} {:>12}\n", row.request.name(), row.instructions);
+        if !for_single.is_empty() {
+            rows.extend(single::count_all(self.server, &for_single).await?);
+        }
+        let line = |row: &Row| format!("{:<12} {:>10}\n", row.request.name(), row.instructions);
         report::show(&rows, self.json, |rows| {
             format!("request    instructions\n{}", rows.iter().map(line).collect::<String>())
         });
@@ -134,27 +142,45 @@ fn check_budget(rows: &[Row], budget: &[(Request, u64)]) -> Result<(), BenchErro
     Ok(())
 }
 
-async fn count(nodes: &Nodes, request: Request, keys: &[Key]) -> Result<u64, BenchError> {
-    let (callgrind, processes) = (nodes.callgrind(), nodes.process_ids());
-    let mut load = Load::open(nodes, request, keys).await?;
-    load.warm_up().await?;
-    callgrind.control(&processes, &["instrumentation", "on"])?;
-    callgrind.control(&processes, &["zero"])?;
+async fn count_on_cluster(server: Option<PathBuf>, requests: &[Request]) -> Result<Vec<Row>, BenchError> {
+    let mut nodes = Nodes::start_under_callgrind(server)?;
+    nodes.wait_until_ready().await?;
+    tokio::time::sleep(SETTLING_TIME).await;
+    let keys = driver::balanced_keys(nodes.addresses(), KEYS_PER_NODE).await?;
+    Load::open(&nodes, Request::Set, &keys).await?.warm_up().await?;
+    let mut rows = vec![];
+    for &request in requests {
+        let mut load = Load::open(&nodes, request, &keys).await?;
+        load.warm_up().await?;
+        let send = async |batches| load.send(batches).await;
+        rows.push(Row { request, instructions: count(&nodes.callgrind(), &nodes.process_ids(), send).await? });
+    }
+    Ok(rows)
+}
+
+/// The instructions for one of the requests in the batches that `send` sends.
+async fn count(
+    callgrind: &Callgrind,
+    processes: &[u32],
+    mut send: impl AsyncFnMut(usize) -> Result<(), BenchError>,
+) -> Result<u64, BenchError> {
+    callgrind.control(processes, &["instrumentation", "on"])?;
+    callgrind.control(processes, &["zero"])?;
     let mut started = Instant::now();
     let mut take_sample = || {
-        let count = callgrind.take_count(&processes)? as f64;
+        let count = callgrind.take_count(processes)? as f64;
         Ok::<_, BenchError>((count, std::mem::replace(&mut started, Instant::now()).elapsed().as_secs_f64()))
     };
     let (mut samples, mut idle) = (vec![], vec![]);
     for _ in 0..SAMPLES {
-        load.send(BATCHES_PER_SAMPLE).await?;
+        send(BATCHES_PER_SAMPLE).await?;
         samples.push(take_sample()?);
     }
     for _ in 0..IDLE_SAMPLES {
         tokio::time::sleep(IDLE_TIME).await;
         idle.push(take_sample()?);
     }
-    callgrind.control(&processes, &["instrumentation", "off"])?;
+    callgrind.control(processes, &["instrumentation", "off"])?;
     let idle_per_s = median(idle.into_iter().map(|(count, seconds)| count / seconds));
     let count = median(samples.into_iter().map(|(count, seconds)| count - idle_per_s * seconds));
     Ok(count as u64 / (BATCHES_PER_SAMPLE * BATCH) as u64)

@@ -1,4 +1,4 @@
-//! Temporary three-server Redis, Kvrocks and etcd clusters on free local ports.
+//! Temporary Redis, Kvrocks and etcd servers on free local ports.
 
 use std::fs::File;
 use std::io;
@@ -44,6 +44,15 @@ impl Servers {
         let servers = Servers::replicated("kvrocks", &options, follow, below)?;
         let connected = format!("connected_slaves:{}", SERVERS - 1);
         servers.when_ready("INFO replication\r\n", &|info| info.contains(&connected)).await
+    }
+
+    /// Starts one server that takes the flags of `redis-server`.
+    pub async fn single(mut server: Command, below: Option<&Path>) -> Result<Servers, BenchError> {
+        let addresses = free_addresses()?;
+        let mut servers = Servers::empty(&addresses[..1], below)?;
+        server.args(["--bind", "127.0.0.1", "--port"]).args(addresses[0].rsplit(':').next());
+        servers.spawn(server, "--dir")?;
+        servers.when_ready("SET ready 1\r\n", &|reply| reply.starts_with("+OK")).await
     }
 
     /// Starts a primary, which takes all requests, and two replicas. `follow` maps its port to their arguments.
