@@ -218,10 +218,15 @@ async fn one_node_grows_to_three() {
     assert_contains(&servers[0].admin("cluster grow --yes").unwrap_err(), &["1 of the 3 nodes"]);
     for index in [1, 2] {
         servers[index].copy_certificates(&servers[0]);
-        servers[index].start(&joining(index)).await;
     }
-    for _ in 0..2 {
-        assert_contains(&servers[0].admin("cluster grow --yes").unwrap(), &["3 nodes hold 3 copies"]);
+    servers[1].start(&joining(1)).await;
+    // The command waits for a node that is still starting.
+    let mut grow = Command::new(built("kv-cli"));
+    grow.args(["--node-dir", ".", "cluster", "grow", "--yes"]).current_dir(&servers[0].directory);
+    let growing = tokio::task::spawn_blocking(move || output(&mut grow));
+    servers[2].start(&joining(2)).await;
+    for result in [growing.await.unwrap(), servers[0].admin("cluster grow --yes")] {
+        assert_contains(&result.unwrap(), &["3 nodes hold 3 copies"]);
     }
     servers[0].process = None;
     let mut redis = Redis::connect(&servers[2].address).await;

@@ -1,6 +1,7 @@
 //! `kv-cli cluster grow`: turns one node and those that have joined it into a replicated cluster.
 
 use std::num::NonZeroU8;
+use std::time::Duration;
 
 use clap::Args;
 use kv_cli_runtime::{CliError, Exit};
@@ -10,6 +11,7 @@ use kv_core::ring::change::{Action, Standing};
 use kv_wire::change::{ChangeAnswer, ChangeRequest};
 use kv_wire::report::{ClusterReport, Inspect, Inspection, ServiceReport};
 use serde_json::json;
+use tokio::time::{Instant, sleep};
 
 use super::commit::Commit;
 use super::voters::Voters;
@@ -20,6 +22,8 @@ use crate::rebalance::client::RebalanceClient;
 
 const REPLICATION: NonZeroU8 = NonZeroU8::new(3).unwrap();
 const NODES_MIN: usize = REPLICATION.get() as usize;
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const AFTER_HELP: &str = "\
 Start the new nodes first, so that at least three are up. This command gives partitions to those that have none, \
@@ -42,15 +46,8 @@ pub struct Grow {
 impl Grow {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let changes = RebalanceClient::connect(&connection).await?;
-        let report = inspect(&changes.client).await?;
+        let report = wait_for_nodes(&changes.client).await?;
         let joining = live_nodes(&report, Standing::Guest);
-        let count = joining.len() + live_nodes(&report, Standing::Owner).len();
-        if count < NODES_MIN {
-            return Err(CliError::Usage(format!(
-                "nothing was changed: {count} of the {NODES_MIN} nodes that this needs are up. Start the others with \
-                 --kv-join, or with --join"
-            )));
-        }
         let ChangeAnswer::Plan(plan) = changes.ask(ChangeRequest::Plan).await? else {
             return Err(CliError::unexpected_response());
         };
@@ -96,6 +93,25 @@ impl Grow {
             false => output.line(format_args!("{} nodes hold {replication} copies of the data", owners.len())),
         }
         Ok(Exit::Done)
+    }
+}
+
+/// A node can accept clients before the others have seen it join.
+async fn wait_for_nodes(client: &Client) -> Result<ClusterReport, CliError> {
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    loop {
+        let report = inspect(client).await?;
+        let count = live_nodes(&report, Standing::Guest).len() + live_nodes(&report, Standing::Owner).len();
+        if count >= NODES_MIN {
+            return Ok(report);
+        }
+        if Instant::now() >= deadline {
+            return Err(CliError::Usage(format!(
+                "nothing was changed: {count} of the {NODES_MIN} nodes that this needs are up. Start the others with \
+                 --kv-join, or with --join"
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 
