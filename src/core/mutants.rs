@@ -287,6 +287,12 @@ pub enum Mutant {
     /// A write that changes a tag or a number keeps the index entry of the old one.
     #[cfg(feature = "mutants")]
     KeepStaleIndexEntry,
+    /// A delete leaves the code of its vector in the partition.
+    #[cfg(feature = "mutants")]
+    KeepDeletedCode,
+    /// The last step of a split removes vectors from the old partition without adding them to a new one.
+    #[cfg(feature = "mutants")]
+    DropMovedVector,
     /// A transaction keeps the changes that it has made before a panic.
     #[cfg(feature = "mutants")]
     CommitAfterPanic,

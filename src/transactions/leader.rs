@@ -151,6 +151,7 @@ impl Leader {
             is_disk_full: self.is_disk_full.load(Ordering::Relaxed),
             has_older_nodes: !host.node().redis.gate.allows(Feature::Version6),
             allows_version_8: host.node().redis.gate.allows(Feature::Version8),
+            allows_version_9: host.node().redis.gate.allows(Feature::Version9),
         }
     }
 }

@@ -102,6 +102,7 @@ impl Group {
         let input = Input {
             now_ms: self.host.now_ms(replica.machine.header().time_ms),
             allows_version_8: self.host.node().redis.gate.allows(Feature::Version8),
+            allows_version_9: self.host.node().redis.gate.allows(Feature::Version9),
             is_disk_full: true,
             ..Input::default()
         };

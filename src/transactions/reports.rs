@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kv_core::sort::ColdSort;
 use kv_core::sync::lock;
+use kv_node::groups::SearchUsage;
 use kv_node::runtime::env::{Moment, now};
 use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
 use kv_wire::index::PausedIndex;
@@ -76,6 +77,18 @@ impl Group {
         let cache = replica.machine.layers.lock().search.clone();
         let names = monitor.paused().into_iter().filter_map(|id| cache.name_of(id, indexes.catalog));
         names.map(|name| PausedIndex { bucket: self.host.bucket_name(), name }).collect()
+    }
+
+    pub(crate) fn add_search_usage(&self, usage: &mut SearchUsage) {
+        let counters = &self.settings.counters;
+        usage.searches += counters.searches.load(Ordering::Relaxed);
+        usage.long_searches += counters.long_searches.load(Ordering::Relaxed);
+        usage.searches_at_limit += counters.searches_at_limit.load(Ordering::Relaxed);
+        if let Some(replica) = self.replica() {
+            usage.index_tasks += replica.machine.header().totals.indexes.tasks;
+            let cache = replica.machine.layers.lock().search.clone();
+            usage.vector_cache_bytes += cache.vectors.bytes() as u64;
+        }
     }
 
     /// A node without a replica relies on the [rule](crate::succession) that leaders follow.

@@ -15,7 +15,7 @@ use kv_core::shard::{Shard, ShardSpec, SlotRange, Usage};
 use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::actors::coordinator::messages::OrderedCall;
-use kv_node::groups::{BackupSource, GroupFault, Groups, Pending, Responder, Services, SnapshotScope};
+use kv_node::groups::{BackupSource, GroupFault, Groups, Pending, Responder, SearchUsage, Services, SnapshotScope};
 use kv_node::redis::Feature;
 use kv_node::runtime::env::Moment;
 use kv_node::runtime::tasks;
@@ -305,6 +305,14 @@ impl Groups for Transactions {
         let count =
             |group: Arc<Group>| (group.host.bucket_name(), group.settings.counters.cross_slot.load(Ordering::Relaxed));
         self.all().into_iter().filter(|group| group.shard() == Shard::ONLY).map(count).collect()
+    }
+
+    fn search_usage(&self) -> SearchUsage {
+        let mut usage = SearchUsage::default();
+        for group in self.all() {
+            group.add_search_usage(&mut usage);
+        }
+        usage
     }
 
     fn paused_indexes(&self) -> Vec<PausedIndex> {

@@ -90,7 +90,7 @@ async fn definitions_aliases_and_cursors_work_with_and_without_shards() {
         fill(redis, 1000).await;
         create(redis, CREATE).await;
         redis.expect(CREATE, "-Index already exists").await;
-        redis.expect("FT.CREATE j FILTER @n>1 SCHEMA t TAG", "-ERR the index option `FILTER`").await;
+        redis.expect("FT.CREATE j TEMPORARY 9 SCHEMA t TAG", "-ERR the index option `TEMPORARY`").await;
         redis
             .expect(
                 "FT.ALIASADD a i; FT.SEARCH a @t:{1} SORTBY n DESC LIMIT 1 1 RETURN 3 n AS m",
@@ -156,6 +156,9 @@ async fn documents_and_transactions_beyond_the_size_of_entries_are_found() {
     let searches = "FT.SEARCH i @t:{old} NOCONTENT; FT.SEARCH i @t:{new} NOCONTENT";
     redis.expect(&format!("MULTI; {large}; HSET d:1 t new; {searches}; EXEC"), "[nil, 0, [0], [1, d:1]]").await;
     redis.expect(&format!("MULTI; {searches}; EXEC"), "[[0], [1, d:1]]").await;
+    // Both queries must read the key that has no entries.
+    let hybrid = "HSET d:long v aaaa; FT.HYBRID i SEARCH w1 VSIM @v aaaa COMBINE RRF 2 CONSTANT 0";
+    assert!(redis.last_reply(hybrid).await.contains("[[__key, d:long, __score, 2]]"));
     redis.expect("HSET d:long x short; FT.SEARCH i w29999|short NOCONTENT", "[1, d:long]").await;
     redis.expect(&format!("MULTI; {large}; DEL d:1 d:long; EXEC; DEL 1 2 3 4 5 6 7 8 9; FT.SEARCH i *"), "[0]").await;
     until_true("no entry is left", async || bytes() == 0).await;
@@ -176,7 +179,16 @@ async fn results_and_counts_respect_permissions() {
     redis.expect("FT.SEARCH i \"*=>[KNN 1 @v $v]\" PARAMS 2 v aaaa NOCONTENT", "[1, d:11]").await;
     redis.expect("FT.AGGREGATE i * GROUPBY 0 REDUCE COUNT 0 AS c", "[1, [c, 11]]").await;
     assert!(redis.last_reply("FT.INFO i").await.contains("num_docs, 11"));
-    for denied in ["FT.INFO hidden", "FT.DROPINDEX i DD", "FT.ALIASADD a i", "FT.CREATE all SCHEMA t TAG"] {
+    redis.expect("FT.SEARCH i * INKEYS 2 d:2 d:11 NOCONTENT", "[1, d:11]").await;
+    assert!(!redis.last_reply("FT.HYBRID i SEARCH * VSIM @v aaaa LIMIT 0 30").await.contains("d:2"));
+    for denied in [
+        "FT.TAGVALS hidden t",
+        "FT.ALTER i SCHEMA ADD u TAG",
+        "FT.INFO hidden",
+        "FT.DROPINDEX i DD",
+        "FT.ALIASADD a i",
+        "FT.CREATE all SCHEMA t TAG",
+    ] {
         redis.expect(denied, "-NOPERM").await;
     }
     redis.expect("FT.CREATE own PREFIX 1 d:1 SCHEMA t TAG; FT.SEARCH own * LIMIT 0 0", "[11]").await;
@@ -230,10 +242,21 @@ async fn an_index_is_shared_with_the_previous_release_and_survives_the_upgrade()
     let redis = &mut nodes.connect(1).await;
     redis.expect("HSET d:1 t a", "1").await;
     create(redis, CREATE).await;
+    redis.expect("HSET d:3 t a v baaa; HDEL d:3 t", "1").await;
     nodes.connect(3).await.expect("HSET d:2 t b; FT.SEARCH i @t:{a}", "[1, d:1, [t, a]]").await;
+    for node in [1, 3] {
+        let groups = "FT.AGGREGATE i @t:{a|b} GROUPBY 1 @t REDUCE COUNT 0 AS c";
+        nodes.connect(node).await.expect(groups, "[2, [t, a, c, 1], [t, b, c, 1]]").await;
+    }
+    for new in ["FT.CREATE j FILTER @n>1 SCHEMA t TAG", "FT.CREATE j LANGUAGE chinese SCHEMA t TEXT"] {
+        assert!(redis.ask(new).await != "OK");
+    }
     nodes.cluster.stop(3).await;
     nodes.run_all().await;
     nodes.connect(3).await.expect("FT.SEARCH i @t:{b}", "[1, d:2, [t, b]]").await;
+    // The index has no partitions, so a write must not look for the code of this vector.
+    let replace = "HSET d:3 v caaa; FT.SEARCH i \"*=>[KNN 1 @v $v]\" PARAMS 2 v aaaa NOCONTENT";
+    nodes.connect(3).await.expect(replace, "[1, d:3]").await;
 }
 
 #[tokio::test]
@@ -263,4 +286,113 @@ async fn a_range_passes_the_entries_of_earlier_values_once() {
     let written = nodes.cpu_ticks(1);
     redis.expect("FT.SEARCH i @n>0 NOCONTENT", "[1, doc]").await;
     assert!(nodes.cpu_ticks(1) - written < written - before);
+}
+
+#[tokio::test]
+async fn alterations_filters_and_hybrid_queries_work_with_and_without_shards() {
+    for nodes in [Nodes::start_single_transactional().await, Nodes::start_sharded(3, 3, "").await] {
+        let redis = &mut nodes.connect(1).await;
+        fill(redis, 30).await;
+        create(redis, "FT.CREATE i FILTER @n>=3&&@t!='1' SCHEMA n NUMERIC").await;
+        redis
+            .expect("HSET d:5 x red v a; HSET d:6 x red,red v z; HSET d:7 x red v a; FT.SEARCH i * LIMIT 0 0", "[18]")
+            .await;
+        redis.expect("FT.ALTER i SCHEMA ADD n TAG", "-ERR Duplicate field").await;
+        redis.expect("FT.ALTER missing SCHEMA ADD t TAG", "-Unknown index name. Index not found").await;
+        redis
+            .expect("FT.ALTER i SCHEMA ADD t TAG x TEXT v VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2", "OK")
+            .await;
+        redis.expect("FT.TAGVALS i t", "[0, 2]").await;
+        redis.expect("FT.SEARCH i \"@t:{0} red\" RETURN 1 x HIGHLIGHT", "[1, d:6, [x, <b>red</b>,<b>red</b>]]").await;
+        let hybrid = "FT.HYBRID i SEARCH red SCORER DISMAX VSIM @v $v COMBINE LINEAR 4 ALPHA 1 BETA 2 PARAMS 2 v a";
+        let fused =
+            "[total_results, 2, results, [[__key, d:5, __score, 3], [__key, d:6, __score, 2.00319488818]], warnings";
+        let reply = redis.last_reply(hybrid).await;
+        assert!(reply.starts_with(fused), "{reply}");
+        assert!(redis.last_reply("FT.INFO i").await.contains("filter, @n>=3&&"));
+
+        let schema = "SCHEMA $.ok AS ok TAG SORTABLE $.n AS n NUMERIC";
+        redis.expect(&format!("FT.CREATE j ON JSON FILTER @other {schema}"), "-ERR Unknown field `other`").await;
+        for (key, value) in [("a", "{ok = false, n = {2, 0}}"), ("b", "{ok = true, n = 2}"), ("c", "{ok = false}")] {
+            redis
+                .expect(
+                    &format!("EVAL \"return redis.call('json.set', KEYS[1], '$', cjson.encode({value}))\" 1 {key}"),
+                    "OK",
+                )
+                .await;
+        }
+        redis
+            .expect(&format!("FT.CREATE j ON JSON FILTER !@ok&&@n>1 {schema}; FT.SEARCH j * NOCONTENT"), "[1, a]")
+            .await;
+        redis.expect("FT.AGGREGATE j * APPLY case(@ok,1,2) AS c", "[1, [ok, 0, c, 2]]").await;
+    }
+}
+
+#[tokio::test]
+async fn groups_pages_and_cursors_reach_beyond_the_limit_of_the_rows() {
+    const DOCUMENTS: usize = 1200;
+    for nodes in [Nodes::start_single_transactional().await, Nodes::start_sharded(1, 3, "").await] {
+        let redis = &mut nodes.connect(1).await;
+        create(redis, CREATE).await;
+        let body = "x".repeat(32 << 10);
+        for n in (0..DOCUMENTS).step_by(100) {
+            redis
+                .pipeline(&Vec::from_iter((n..n + 100).map(|n| format!("HSET d:{n} t {} n {n} b {body}", n % 2))))
+                .await;
+        }
+        redis.expect("FT.AGGREGATE i * LOAD *", "-ERR the query needs more than").await;
+        redis
+            .expect("FT.AGGREGATE i * LOAD * GROUPBY 1 @t REDUCE AVG 1 n AS a", "[2, [t, 0, a, 599], [t, 1, a, 600]]")
+            .await;
+        let last = format!("[n, 1199, b, {body}]]");
+        redis.expect("FT.SEARCH i * SORTBY n LIMIT 1199 9 RETURN 2 n b", &format!("[1200, d:1199, {last}")).await;
+        redis.expect("FT.AGGREGATE i * LOAD 2 n b SORTBY 1 @n LIMIT 1199 9", &format!("[1200, {last}")).await;
+
+        let mut numbers = vec![];
+        let mut command = "FT.AGGREGATE i * LOAD 2 n b WITHCURSOR COUNT 150".to_owned();
+        while !command.ends_with("i 0") {
+            let Reply::Array(reply) = redis.pipeline(&[&command]).await.remove(0) else { panic!("{command} fails") };
+            let Reply::Array(rows) = &reply[0] else { panic!("a page is an array") };
+            for row in &rows[1..] {
+                let Reply::Array(fields) = row else { panic!("a row is an array") };
+                numbers.push(fields[1].to_string().trim_matches('"').parse::<usize>().unwrap());
+            }
+            command = format!("FT.CURSOR READ i {}", reply[1]);
+        }
+        numbers.sort_unstable();
+        assert_eq!(numbers, Vec::from_iter(0..DOCUMENTS));
+    }
+}
+
+#[tokio::test]
+async fn vectors_are_found_through_splits_a_failover_and_a_drop() {
+    const DOCUMENTS: usize = 1500;
+    let mut nodes = Nodes::start_sharded(3, 3, "").await;
+    let redis = &mut nodes.connect(1).await;
+    let rng = &mut StdRng::seed_from_u64(3);
+    create(redis, "FT.CREATE i SCHEMA v VECTOR HNSW 8 TYPE UINT8 DIM 12 DISTANCE_METRIC L2 PARTITION_SIZE 16").await;
+    let mut random_vector = || String::from_iter((0..12).map(|_| rng.random_range('a'..='z')));
+    let mut vectors = vec![String::new(); DOCUMENTS];
+    for step in [1, 2] {
+        let numbers = (0..DOCUMENTS).step_by(step);
+        numbers.clone().for_each(|n| vectors[n] = random_vector());
+        redis.pipeline(&Vec::from_iter(numbers.map(|n| format!("HSET {n} v {}", vectors[n])))).await;
+    }
+    nodes.cluster.stop(2).await;
+    let mut hits = 0;
+    for _ in 0..20 {
+        let query = random_vector();
+        let distance = |n: &usize| -> u32 {
+            vectors[*n].bytes().zip(query.bytes()).map(|(own, other)| u32::from(own.abs_diff(other)).pow(2)).sum()
+        };
+        let mut ranked = Vec::from_iter(0..DOCUMENTS);
+        ranked.sort_by_key(distance);
+        let found = redis.last_reply(&format!("FT.SEARCH i \"*=>[KNN 10 @v $v]\" PARAMS 2 v {query} NOCONTENT")).await;
+        let found = Vec::from_iter(found.trim_end_matches(']').split(", ").skip(1).map(|name| name.parse().unwrap()));
+        hits += ranked[..10].iter().filter(|n| found.contains(*n)).count();
+    }
+    assert!(hits >= 190, "{hits}");
+    redis.expect("FT.DROPINDEX i DD; DBSIZE", "0").await;
+    let metrics = async || nodes.http(1).get("/metrics").await.text().to_owned();
+    until_true("no task is left", async || metrics().await.contains("kv_index_tasks 0")).await;
 }

@@ -72,7 +72,8 @@ const DATABASES: &[Mutant] = &[Mutant::TrustUnusedDatabase, Mutant::LimitEachDat
 
 const LARGE_VALUES: &[Mutant] = &[Mutant::DropVisibleExtent, Mutant::ApplyDeltaToAnyBase, Mutant::KeepSimilarChunk];
 
-const INDEXES: &[Mutant] = &[Mutant::KeepStaleIndexEntry, Mutant::CommitAfterPanic];
+const INDEXES: &[Mutant] =
+    &[Mutant::KeepStaleIndexEntry, Mutant::KeepDeletedCode, Mutant::DropMovedVector, Mutant::CommitAfterPanic];
 
 const SHARED_PAGES: &[Mutant] = &[Mutant::KeepChangesOfFailedStep, Mutant::SkipDirectWrite];
 
@@ -182,6 +183,8 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::ApplyDeltaToAnyBase, &[16]),
     (Mutant::KeepSimilarChunk, &[0]),
     (Mutant::KeepStaleIndexEntry, &[0]),
+    (Mutant::KeepDeletedCode, &[0]),
+    (Mutant::DropMovedVector, &[0]),
     (Mutant::CommitAfterPanic, &[0]),
     (Mutant::TrustUnusedDatabase, &[0]),
     (Mutant::LimitEachDatabase, &[0]),
@@ -602,6 +605,11 @@ fn exploration_catches_the_mutants_of_databases() {
 #[test]
 fn exploration_catches_a_stale_index_entry() {
     check_all(|mutant| *mutant == Mutant::KeepStaleIndexEntry);
+}
+
+#[test]
+fn exploration_catches_the_mutants_of_vector_partitions() {
+    check_all(|mutant| matches!(mutant, Mutant::KeepDeletedCode | Mutant::DropMovedVector));
 }
 
 #[test]

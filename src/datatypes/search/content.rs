@@ -52,16 +52,18 @@ impl<'a> Content<'a> {
                 writer.list(b"[]", found, Writer::value)?;
                 Cell::Text(writer.finish().into())
             }
-            None | Some(Value::Null) => Cell::Null,
-            Some(Value::String(text)) => Cell::text(text.as_bytes()),
-            Some(Value::Boolean(value)) => Cell::text(if *value { b"1" } else { b"0" }),
-            Some(other) => Cell::Text(other.to_text(bytes_max)?.into()),
+            Some(first) => json_cell(first, bytes_max)?,
+            None => Cell::Null,
         })
     }
 
-    /// The first of the numbers that a `NUMERIC` field of a JSON document has in the index.
-    pub fn first_number(&mut self, path: &[u8]) -> Result<Cell> {
-        Ok(self.select(path)?.into_iter().find_map(first_number).map_or(Cell::Null, Cell::Number))
+    /// The first match, as an expression sees it.
+    pub fn get_typed(&mut self, identifier: &[u8]) -> Result<Cell> {
+        if self.collection.kind() == Kind::Hash {
+            return self.get(identifier, false);
+        }
+        let bytes_max = self.bytes_max;
+        self.select(identifier)?.first().map_or(Ok(Cell::Null), |first| typed_cell(first, bytes_max))
     }
 
     fn select(&mut self, path: &[u8]) -> Result<Vec<&Value<'a>>> {
@@ -73,10 +75,29 @@ impl<'a> Content<'a> {
     }
 }
 
-fn first_number(value: &Value) -> Option<f64> {
+/// A number stays one, and a boolean becomes 0 or 1.
+pub fn typed_cell(value: &Value, bytes_max: usize) -> Result<Cell> {
+    match value {
+        Value::Number(number) => Ok(Cell::Number(number.to_f64())),
+        Value::Boolean(value) => Ok(Cell::Number(u8::from(*value).into())),
+        other => json_cell(other, bytes_max),
+    }
+}
+
+/// The first of the numbers that a `NUMERIC` field has in the index.
+pub fn first_number(value: &Value) -> Option<f64> {
     match value {
         Value::Number(number) => Some(number.to_f64()),
         Value::Array(elements) => elements.iter().find_map(first_number),
         _ => None,
     }
+}
+
+fn json_cell(value: &Value, bytes_max: usize) -> Result<Cell> {
+    Ok(match value {
+        Value::Null => Cell::Null,
+        Value::String(text) => Cell::text(text.as_bytes()),
+        Value::Boolean(value) => Cell::text(if *value { b"1" } else { b"0" }),
+        other => Cell::Text(other.to_text(bytes_max)?.into()),
+    })
 }

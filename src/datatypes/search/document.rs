@@ -13,8 +13,10 @@ use kv_json::{Budget, Path, Value};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::arguments::parse_number;
+use crate::content::{first_number, typed_cell};
 use crate::entries::encode_number;
 use crate::geo::Point;
+use crate::matches::{Cell, KEY_PROPERTY, Row};
 use crate::schema::{Field, FieldType, Flag, Schema};
 use crate::text::{EMPTY_WORD, lowercase};
 use crate::{Error, Result, invalid, quote};
@@ -25,6 +27,8 @@ pub const SORT_BYTES_MAX: usize = 128;
 const INPUT_BYTES_MAX: usize = 64 << 20;
 /// The work units of finding a word or a tag in a value, which may have millions.
 const TERM_COST: usize = 4;
+/// The positions between the words of two elements of an array, as in Redis.
+const ELEMENT_GAP: usize = 100;
 
 pub struct Document {
     pub(crate) record: Bytes,
@@ -32,13 +36,12 @@ pub struct Document {
     pub(crate) vectors: Vec<Vec<u8>>,
 }
 
+/// The error says why the key cannot be indexed. `None` if the index's `FILTER` leaves it out.
+pub type Extracted = Option<std::result::Result<Document, String>>;
+
 impl Document {
-    /// For a single index. See [`Extractor::extract`].
-    pub fn extract(
-        schema: &Schema,
-        name: &[u8],
-        content: &Collection,
-    ) -> PageResult<std::result::Result<Document, String>> {
+    /// For a single index.
+    pub fn extract(schema: &Schema, name: &[u8], content: &Collection) -> PageResult<Extracted> {
         Extractor::new(&OnceCell::new()).extract(schema, name, content)
     }
 
@@ -59,25 +62,58 @@ impl<'a> Extractor<'a> {
         Extractor { text, root: None }
     }
 
-    /// The inner error says why the key cannot be indexed.
-    pub fn extract(
-        &mut self,
-        schema: &Schema,
-        name: &[u8],
-        content: &Collection,
-    ) -> PageResult<std::result::Result<Document, String>> {
-        match containment::contain("indexing", || self.with_sort_bytes(schema, name, content, SORT_BYTES_MAX)) {
+    pub fn extract(&mut self, schema: &Schema, name: &[u8], content: &Collection) -> PageResult<Extracted> {
+        let extract = || match self.passes_filter(schema, name, content)? {
+            true => self.with_sort_bytes(schema, name, content, SORT_BYTES_MAX).map(Some),
+            false => Ok(None),
+        };
+        match containment::contain("indexing", extract) {
             Ok(Err(Error::Page(error))) => Err(error),
-            Ok(result) => Ok(result.map_err(|error| error.to_string())),
-            Err(panic) => Ok(Err(panic.to_string())),
+            Ok(result) => Ok(result.map_err(|error| error.to_string()).transpose()),
+            Err(panic) => Ok(Some(Err(panic.to_string()))),
         }
     }
 
-    fn with_sort_bytes(&mut self, schema: &Schema, name: &[u8], content: &Collection, max: usize) -> Result<Document> {
+    fn parse(&mut self, schema: &Schema, content: &Collection) -> Result<()> {
         if schema.kind == Kind::Json && self.root.is_none() {
             let text = crate::content::json_text(content)?;
             self.root = Some(Value::parse(self.text.get_or_init(|| text))?);
         }
+        Ok(())
+    }
+
+    fn passes_filter(&mut self, schema: &Schema, name: &[u8], content: &Collection) -> Result<bool> {
+        let Some(filter) = &schema.filter else { return Ok(true) };
+        self.parse(schema, content)?;
+        let mut budget = Budget::default();
+        let mut row = Row::default();
+        for property in &filter.properties {
+            let field = schema.position(property).map(|position| &schema.fields[position]);
+            let cell = match (&self.root, field) {
+                _ if property == KEY_PROPERTY => Cell::text(name),
+                (None, _) => {
+                    let identifier = field.map_or(property, |field| &field.identifier);
+                    content.field(identifier)?.map_or(Cell::Null, Cell::text)
+                }
+                (Some(root), Some(field)) => {
+                    let found = Path::parse(&field.identifier, &mut budget)?.select(root, &mut budget)?;
+                    match field.kind {
+                        FieldType::Numeric => found.into_iter().find_map(first_number).map_or(Cell::Null, Cell::Number),
+                        _ => found.first().map_or(Ok(Cell::Null), |value| typed_cell(value, INPUT_BYTES_MAX))?,
+                    }
+                }
+                (Some(_), None) => Cell::Null,
+            };
+            allowance::spend(filter.properties.len() + cell.bytes() / 8)?;
+            let is_numeric = field.is_some_and(|field| field.kind == FieldType::Numeric);
+            let number = if is_numeric { cell.to_number() } else { None };
+            row.set(property, number.map_or(cell, Cell::Number));
+        }
+        filter.accepts(&row)
+    }
+
+    fn with_sort_bytes(&mut self, schema: &Schema, name: &[u8], content: &Collection, max: usize) -> Result<Document> {
+        self.parse(schema, content)?;
         // Whether a key is valid must not depend on the other indexes, so each has its own limit on the steps of paths.
         let mut budget = Budget::default();
         let mut builder = FieldBuilder { schema, items: vec![], vectors: vec![], input_bytes: 0, sort_bytes_max: max };
@@ -123,11 +159,7 @@ impl FieldBuilder<'_> {
             return invalid(format!("the indexed fields exceed {INPUT_BYTES_MAX} bytes"));
         }
         if self.items.is_empty() {
-            let keeps_case = self.schema.kind == Kind::Json
-                || !field.has(Flag::Sortable)
-                || field.has(Flag::Unnormalized)
-                || field.has(Flag::CaseSensitive);
-            let text = if keeps_case { sort_text } else { &lowercase(sort_text) };
+            let text = if self.schema.sorts_in_lower_case(field) { &lowercase(sort_text) } else { sort_text };
             put_item(&mut self.items, &text[..text.len().min(self.sort_bytes_max)]);
         }
         Ok(())
@@ -253,8 +285,12 @@ impl<'a> Record<'a> {
     pub fn words(self, schema: &Schema) -> impl Iterator<Item = (usize, usize, &'a [u8])> {
         let fields = items(self.0).skip(1).enumerate();
         let texts = fields.filter(|(field, _)| matches!(schema.fields[*field].kind, FieldType::Text { .. }));
-        let all =
-            texts.flat_map(|(field, list)| items(list).enumerate().skip(1).map(move |(at, word)| (field, at, word)));
-        all.filter(|(.., word)| !word.is_empty())
+        texts.flat_map(|(field, list)| {
+            let mut position = 0;
+            items(list).skip(1).filter_map(move |word| {
+                position += if word.is_empty() { ELEMENT_GAP } else { 1 };
+                (!word.is_empty()).then_some((field, position, word))
+            })
+        })
     }
 }

@@ -13,6 +13,17 @@
 //! | `v` | field, block, ID | packed vectors |
 //! | `b` | field, block | the XOR of the hashes of the block's vectors |
 //! | `e` | name | why the key cannot be indexed |
+//!
+//! A field with [partitions](crate::partitions) also has these:
+//!
+//! | kind | rest of the key | value |
+//! |---|---|---|
+//! | `p` | field | for each partition, its ID and a byte that says whether it is retired |
+//! | `c` | field, partition | the rotated centroid, as little-endian `f32` |
+//! | `h` | field, partition | the partition's head |
+//! | `q` | field, partition, ID | the vector's code |
+//! | `l` | field, the hash of the packed vector, ID | the partition |
+//! | `u` | field, ID | nothing: the document's vectors have no code |
 
 use bytes::Bytes;
 use kv_core::collection::{PageError, PageResult};
@@ -31,6 +42,12 @@ pub const STEM: u8 = b's';
 pub const VECTOR: u8 = b'v';
 pub const BLOCK: u8 = b'b';
 pub const FAILURE: u8 = b'e';
+pub const DIRECTORY: u8 = b'p';
+pub const CENTROID: u8 = b'c';
+pub const HEAD: u8 = b'h';
+pub const CODE: u8 = b'q';
+pub const LOCATION: u8 = b'l';
+pub const UNCODED: u8 = b'u';
 
 /// A key has only this much of a tag or word.
 pub const TERM_BYTES_MAX: usize = 256;

@@ -16,8 +16,22 @@ pub struct Point {
 
 impl Point {
     fn new(longitude: &[u8], latitude: &[u8]) -> Option<Point> {
-        let point = Point { longitude: parse_number(longitude)?, latitude: parse_number(latitude)? };
-        (point.longitude.abs() <= 180.0 && point.latitude.abs() <= 90.0).then_some(point)
+        Point::at(parse_number(longitude)?, parse_number(latitude)?)
+    }
+
+    pub fn at(longitude: f64, latitude: f64) -> Option<Point> {
+        (longitude.abs() <= 180.0 && latitude.abs() <= 90.0).then_some(Point { longitude, latitude })
+    }
+
+    pub fn meters_to(self, other: Point) -> f64 {
+        self.radians_to(other) * EARTH_RADIUS_M
+    }
+
+    fn radians_to(self, other: Point) -> f64 {
+        let haversine = |degrees: f64| (degrees.to_radians() / 2.0).sin().powi(2);
+        let scale = self.latitude.to_radians().cos() * other.latitude.to_radians().cos();
+        let sum = haversine(self.latitude - other.latitude) + scale * haversine(self.longitude - other.longitude);
+        2.0 * sum.sqrt().min(1.0).asin()
     }
 
     pub fn parse(text: &[u8]) -> Option<Point> {
@@ -56,11 +70,7 @@ impl Circle {
     }
 
     pub fn contains(&self, encoded: &[u8]) -> bool {
-        let latitude = decode_number(encoded);
-        let longitude = decode_number(&encoded[size_of::<f64>()..]);
-        let haversine = |degrees: f64| (degrees.to_radians() / 2.0).sin().powi(2);
-        let scale = latitude.to_radians().cos() * self.center.latitude.to_radians().cos();
-        let sum = haversine(latitude - self.center.latitude) + scale * haversine(longitude - self.center.longitude);
-        2.0 * sum.sqrt().min(1.0).asin() <= self.radians
+        let point = Point { latitude: decode_number(encoded), longitude: decode_number(&encoded[size_of::<f64>()..]) };
+        point.radians_to(self.center) <= self.radians
     }
 }

@@ -6,10 +6,11 @@
 //!
 //! A [`search`] parses its `query`, reads the postings of the most selective conditions, and checks the other
 //! conditions on each candidate's stored `Document`. It extracts the keys that the index does not reflect yet, so the
-//! result always equals a scan of all keys. [`Matches`] of several shards can be merged, and `aggregate` computes on
-//! them.
+//! result always equals a scan of all keys. What several shards have [`Found`] can be merged, and `aggregate` computes
+//! on it.
 //!
-//! Vector search is exact: there is no graph. Sorting reads every match.
+//! Only the nearest vectors of a large `HNSW` field are approximate; they come from its `partitions`. Sorting reads
+//! every match.
 
 mod aggregate;
 mod arguments;
@@ -17,10 +18,14 @@ mod content;
 mod document;
 mod engine;
 mod entries;
+mod found;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod geo;
+mod highlight;
+mod hybrid;
 mod matches;
+mod partitions;
 mod query;
 mod request;
 mod schema;
@@ -31,14 +36,16 @@ mod update;
 mod vector;
 mod vector_cache;
 
-pub use document::{Document, Extractor};
+pub use document::{Document, Extracted, Extractor};
 pub use engine::{Scope, Source, search};
 pub use entries::{Entries, Page, Statistics};
+pub use found::{Found, Phase, Position};
 use kv_core::collection::PageError;
 pub use matches::{Cell, Fields, Matches, Row};
+pub use partitions::run_task;
 pub use request::{CursorOptions, Request};
-pub use schema::{Field, FieldType, Schema};
-pub use update::{Change, update};
+pub use schema::{Field, FieldType, Filter, Schema};
+pub use update::{Change, Changes, Target, update};
 pub use vector_cache::VectorCache;
 
 const QUOTED_BYTES_MAX: usize = 64;

@@ -9,6 +9,17 @@ use crate::arguments::parse_number;
 
 pub type Fields = Vec<(Bytes, Cell)>;
 
+pub(crate) const KEY_PROPERTY: &str = "__key";
+pub(crate) const SCORE_PROPERTY: &str = "__score";
+
+/// Redis reports 12 digits of a fraction. Whole numbers keep all theirs.
+pub(crate) fn round_for_reply(number: f64) -> f64 {
+    if number.fract() == 0.0 || number.abs() >= 1e12 {
+        return number;
+    }
+    format!("{number:.11e}").parse().unwrap_or(number)
+}
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub enum Cell {
     Number(f64),
@@ -39,6 +50,11 @@ impl Cell {
             Cell::Text(text) => Some(text.clone()),
             _ => None,
         }
+    }
+
+    /// Those of a list, or else the cell itself.
+    pub(crate) fn elements(&self) -> &[Cell] {
+        if let Cell::List(cells) = self { cells } else { std::slice::from_ref(self) }
     }
 
     pub(crate) fn is_null(&self) -> bool {
@@ -155,7 +171,7 @@ pub struct Matches {
 impl Matches {
     /// Adds those of another shard.
     #[must_use]
-    pub fn merge(mut self, mut other: Matches) -> Matches {
+    pub(crate) fn merge(mut self, mut other: Matches) -> Matches {
         other.total += self.total;
         other.rows.append(&mut self.rows);
         other.prune();

@@ -1,10 +1,15 @@
 //! The definition of an index. It is stored as the arguments of `FT.CREATE`, so these must keep their meaning.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
+use kv_core::allowance;
 use kv_core::collection::Kind;
 use kv_json::{Budget, Path};
 
+use crate::aggregate::expression::{Expression, is_true};
 use crate::arguments::Arguments;
+use crate::matches::{KEY_PROPERTY, Row};
 use crate::text::Analyzer;
 use crate::vector::VectorType;
 use crate::{Result, invalid, quote, unsupported};
@@ -20,7 +25,39 @@ pub struct Schema {
     pub prefixes: Vec<Bytes>,
     pub score: f64,
     pub analyzer: Analyzer,
+    pub filter: Option<Filter>,
     pub fields: Vec<Field>,
+}
+
+/// The condition that a key must meet to be a document.
+pub struct Filter {
+    pub text: Bytes,
+    pub(crate) properties: BTreeSet<Bytes>,
+    expression: Expression,
+}
+
+impl PartialEq for Filter {
+    fn eq(&self, other: &Filter) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Filter {
+    fn parse(text: &Bytes) -> Result<Filter> {
+        let mut properties = BTreeSet::new();
+        let expression = Expression::parse(text, &mut |name| {
+            properties.insert(name.clone());
+            Ok(())
+        })?;
+        if properties.len() > FIELDS_MAX {
+            return invalid(format!("the FILTER of an index is limited to {FIELDS_MAX} properties"));
+        }
+        Ok(Filter { text: text.clone(), properties, expression })
+    }
+
+    pub(crate) fn accepts(&self, row: &Row) -> Result<bool> {
+        Ok(is_true(&self.expression.evaluate(row, &BTreeMap::new(), &mut |units| Ok(allowance::spend(units)?))?))
+    }
 }
 
 #[derive(PartialEq)]
@@ -73,18 +110,20 @@ impl Schema {
             return invalid(format!("the definition of an index is limited to {DEFINITION_BYTES_MAX} bytes"));
         }
         let mut arguments = Arguments::new("FT.CREATE", words);
+        let analyzer = Analyzer::default();
         let mut schema =
-            Schema { kind: Kind::Hash, prefixes: vec![], score: 1.0, analyzer: Analyzer::default(), fields: vec![] };
+            Schema { kind: Kind::Hash, prefixes: vec![], score: 1.0, analyzer, filter: None, fields: vec![] };
         while let Some(option) = arguments.option().filter(|option| option != "SCHEMA") {
             match &*option {
                 "ON" if arguments.skip("HASH") => schema.kind = Kind::Hash,
                 "ON" if arguments.skip("JSON") => schema.kind = Kind::Json,
                 "ON" => return arguments.expected("HASH or JSON"),
                 "PREFIX" => schema.prefixes.extend_from_slice(arguments.list()?.rest),
+                "FILTER" => schema.filter = Some(Filter::parse(arguments.value()?)?),
                 "SCORE" => schema.score = arguments.weight()?,
                 "LANGUAGE" => schema.analyzer.set_language(arguments.value()?)?,
                 "STOPWORDS" => schema.analyzer.set_stop_words(arguments.list()?.rest),
-                // Every index is like this: it has no highlighting, and all its fields can be text.
+                // Highlighting needs no entries, and all fields of any index can be text.
                 "NOHL" | "MAXTEXTFIELDS" => {}
                 _ => return unsupported("the index option", option.as_bytes()),
             }
@@ -99,10 +138,66 @@ impl Schema {
         if !(1..=FIELDS_MAX).contains(&schema.fields.len()) {
             return invalid(format!("an index needs SCHEMA, followed by 1 to {FIELDS_MAX} fields"));
         }
+        if schema.kind == Kind::Json {
+            for name in schema.filter.iter().flat_map(|filter| &filter.properties).filter(|name| *name != KEY_PROPERTY)
+            {
+                schema.find(name)?;
+            }
+        }
         if schema.prefixes.is_empty() {
             schema.prefixes.push(Bytes::new());
         }
         Ok(schema)
+    }
+
+    /// The definition after `FT.ALTER`, whose `words` follow the index's name.
+    pub fn alter(definition: &[Bytes], words: &[Bytes]) -> Result<Vec<Bytes>> {
+        let mut arguments = Arguments::new("FT.ALTER", words);
+        if arguments.skip("SKIPINITIALSCAN") {
+            return unsupported("the index option", b"SKIPINITIALSCAN");
+        }
+        if !(arguments.skip("SCHEMA") && arguments.skip("ADD")) {
+            return arguments.expected("SCHEMA ADD");
+        }
+        let altered = [definition, arguments.rest].concat();
+        let old = Schema::parse(definition)?.fields;
+        let new = Schema::parse(&altered)?.fields;
+        // The new words could also be read as options of the last field.
+        if new.len() == old.len() || !new.starts_with(&old) {
+            return arguments.expected("a field and its type");
+        }
+        Ok(altered)
+    }
+
+    /// Whether release 0.1.6 cannot parse the definition.
+    pub fn needs_version_9(&self) -> bool {
+        let has_size = |field: &Field| matches!(&field.kind, FieldType::Vector(vector) if vector.has_partition_size);
+        self.filter.is_some() || self.analyzer.is_chinese() || self.fields.iter().any(has_size)
+    }
+
+    /// Makes the `HNSW` fields approximate, and returns whether there are any. This changes the entries, so it must be
+    /// the same for the whole life of an index.
+    pub fn enable_partitions(&mut self) -> bool {
+        let mut has_any = false;
+        for field in &mut self.fields {
+            if let FieldType::Vector(vector) = &mut field.kind {
+                vector.is_partitioned = vector.can_be_partitioned();
+                has_any |= vector.is_partitioned;
+            }
+        }
+        has_any
+    }
+
+    pub(crate) fn sorts_in_lower_case(&self, field: &Field) -> bool {
+        self.kind == Kind::Hash
+            && field.has(Flag::Sortable)
+            && !field.has(Flag::Unnormalized)
+            && !field.has(Flag::CaseSensitive)
+    }
+
+    /// By the field's name, or else by its hash field or JSON path.
+    pub(crate) fn resolve(&self, source: &[u8]) -> Option<usize> {
+        self.position(source).or_else(|| self.fields.iter().position(|field| field.identifier == source))
     }
 
     pub fn covers(&self, name: &[u8]) -> bool {

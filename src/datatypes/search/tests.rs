@@ -1,3 +1,5 @@
+mod aggregations;
+
 use bytes::Bytes;
 
 use crate::fuzz::{self, Sample};
@@ -59,8 +61,34 @@ const QUERIES: &str = r#"
     @z:a # # Unknown field `z`
     @t:red # # `t` is TAG
     (a # # expected `)`
-    fox # HIGHLIGHT # `HIGHLIGHT` is unknown or not supported
-    fox=>{$slop:1} # # `SLOP` is unknown or not supported"#;
+    @t:{$p} # PARAMS 2 p blue\-green # 2
+    -@t:{$p} # PARAMS 2 p blue\-green # 0134
+    $p # PARAMS 2 p \éclair #
+    @x:$p # PARAMS 2 p quick\.ly # 1
+    @x:"qui"* @y:*"og"* *"uns" # DIALECT 2 # 0
+    @t:{"blue-"*} # DIALECT 2 # 2
+    @y:* # SORTBY n # 024
+    -@x:(*) # DIALECT 2 # 4
+    @n:* -@g:* # DIALECT 2 # 2
+    w'q??ck' -w'*n*g' # DIALECT 2 # 2
+    w'?cl*r' | @t:{w'b*\-g?e*'} # DIALECT 2 SORTBY n # 24
+    w'$p' # DIALECT 2 PARAMS 2 p d*s # 0
+    quick runs # SLOP 0 VERBATIM #
+    quick runs # SLOP 1 VERBATIM # 0
+    fox quick # SLOP 0 SORTBY n # 02
+    fox quick # SLOP 0 INORDER # 2
+    runs (quick|dogs) @t:{red} # SLOP 1 VERBATIM DIALECT 2 # 0
+    fox dogs # SLOP 1 #
+    fox dogs # SLOP 2 # 0
+    fox dogs # INORDER # 0
+    (quick fox)=>{$inorder:true} # # 0
+    (runs quick)=>{$slop:1; $inorder:false} # SLOP 0 INORDER VERBATIM # 0
+    "quick runs"=>{$slop:1} # # 0
+    fox | éclair # INKEYS 4 4 2 9 1 SORTBY n # 24
+    *=>[KNN 1 @v $p EF_RUNTIME 50]=>{$SHARD_K_RATIO: 0.5} # PARAMS 2 p cc # 2
+    @g:[WITHIN $p] # # `WITHIN` is unknown or not supported
+    fox # WITHSORTKEYS # `WITHSORTKEYS` is unknown or not supported
+    fox=>{$phonetic:true} # # `PHONETIC` is unknown or not supported"#;
 
 #[test]
 fn queries_have_their_documented_meaning() {
@@ -149,6 +177,86 @@ fn a_query_beyond_a_limit_is_an_error() {
         ("w1".into(), "bytes of memory"),
     ] {
         assert!(names(search(&mut sample, &query, "")).contains(error), "{error}");
+    }
+}
+
+#[test]
+fn many_long_words_do_not_count_as_expansions() {
+    let mut sample = Sample::new();
+    for position in 10..1100 {
+        sample.set(position, &format!("x={position}{}", "z".repeat(300)));
+    }
+    sample.set(6, &format!("x={}needle", "z".repeat(300)));
+    assert_eq!(names(search(&mut sample, "*eedl* | *ogs", "SORTBY n")), "06");
+}
+
+fn returned_text(sample: &mut Sample, query: &str, options: &str) -> String {
+    let found = search(sample, query, &format!("RETURN 1 x DIALECT 2 {options}")).unwrap();
+    let texts = found.rows.iter().flat_map(|row| &row.fields).filter_map(|(_, cell)| cell.to_text());
+    String::from_utf8(Vec::from_iter(texts).join(&b'/')).unwrap()
+}
+
+#[test]
+fn hits_are_highlighted_and_summarized() {
+    let mut sample = Sample::empty("SCHEMA x TEXT y TEXT");
+    sample.set(0, "x=One two  Kings\nrun, three four five six seven eight the king nine;y=other");
+    for (query, options, expected) in [
+        ("king", "HIGHLIGHT", "One two  <b>Kings</b>\nrun, three four five six seven eight the <b>king</b> nine"),
+        ("king", "HIGHLIGHT TAGS [ ] SUMMARIZE LEN 3", "two [Kings] run... the [king] nine... "),
+        ("king run*", "SUMMARIZE FIELDS 1 x FRAGS 1 LEN 4 SEPARATOR | HIGHLIGHT FIELDS 1 y", "two Kings run, three|"),
+        ("nine | -one | @y:two", "SUMMARIZE LEN 1 HIGHLIGHT", "<b>nine</b>... "),
+        ("other", "SUMMARIZE LEN 1 HIGHLIGHT", "One two Kings"),
+    ] {
+        assert_eq!(returned_text(&mut sample, query, options), expected);
+    }
+    assert!(names(search(&mut sample, "king", "HIGHLIGHT FIELDS 1 z")).contains("`z` is not in schema"));
+}
+
+#[test]
+fn any_part_of_a_chinese_text_is_found() {
+    let mut sample = Sample::empty("LANGUAGE chinese SCHEMA x TEXT");
+    let texts = ["我住在北京市，用Redis数据库。", "南京，市场 running", "京"];
+    for (position, text) in texts.iter().enumerate() {
+        sample.set(position, &format!("x={text}"));
+    }
+    for (query, expected) in [
+        ("北京", "0"),
+        ("京市", "0"),
+        ("京", "012"),
+        ("库", "0"),
+        ("北京市场", ""),
+        ("京々", ""),
+        ("*住在北*", "0"),
+        ("用redis数据", "0"),
+        ("市 -北京 runs", "1"),
+        ("(住在 北京)=>{$slop:0} | (南京 市场)=>{$slop:0}", "01"),
+        ("(我住 北京)=>{$slop:0}", ""),
+    ] {
+        assert_eq!(names(search(&mut sample, query, "SCORER DOCSCORE DIALECT 2")), expected, "{query}");
+    }
+    assert!(names(search(&mut sample, "w'北?市'", "DIALECT 2")).contains("do not support Chinese"));
+    assert_eq!(returned_text(&mut sample, "北京市 数", "HIGHLIGHT TAGS [ ]"), "我住在[北京市]，用Redis[数]据库。");
+}
+
+#[test]
+fn a_filter_decides_which_keys_are_documents() {
+    let mut sample = Sample::empty("FILTER @n>9&&@kind=='a'||startswith(@__key,'7') SCHEMA size AS n NUMERIC");
+    for (position, fields) in [(0, "size=10;kind=a"), (1, "size=9;kind=a"), (2, "size=10"), (7, "other=1")] {
+        sample.set(position, fields);
+    }
+    assert_eq!(names(search(&mut sample, "*", "")), "07");
+    sample.set(0, "size=10;kind=b");
+    sample.set(1, "size=11;kind=a");
+    assert_eq!(names(search(&mut sample, "*", "")), "71");
+    assert_eq!(entries::Statistics::read(&mut sample).unwrap().failures, 0);
+}
+
+#[test]
+fn an_alteration_only_adds_fields() {
+    let alter = |text: &str| Schema::alter(&words("SCHEMA a TAG"), &words(text)).map_err(|error| error.to_string());
+    assert_eq!(alter("SCHEMA ADD b TEXT"), Ok(words("SCHEMA a TAG b TEXT")));
+    for refused in ["SCHEMA ADD a TEXT", "SCHEMA ADD SORTABLE b TEXT", "SCHEMA ADD SORTABLE", "SCHEMA DROP a"] {
+        assert!(alter(refused).is_err(), "{refused}");
     }
 }
 

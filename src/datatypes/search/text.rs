@@ -1,9 +1,12 @@
 //! Splits text into words, and matches words and tags against patterns.
 
+pub mod chinese;
 #[cfg(test)]
 mod tests;
+mod wildcard;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::Bytes;
 use kv_core::containment;
@@ -40,6 +43,16 @@ const LANGUAGES: [(&str, Algorithm); 18] = [
     ("turkish", Algorithm::Turkish),
 ];
 
+/// Its words in Latin letters are stemmed as English.
+const CHINESE: (&str, Algorithm) = ("chinese", Algorithm::English);
+
+pub struct Token {
+    /// In lower case.
+    pub word: Vec<u8>,
+    /// Its bytes in the text.
+    pub span: Range<usize>,
+}
+
 #[derive(PartialEq)]
 pub struct Analyzer {
     language: (&'static str, Algorithm),
@@ -64,7 +77,8 @@ impl Analyzer {
     }
 
     pub(crate) fn set_language(&mut self, name: &[u8]) -> Result<()> {
-        let found = LANGUAGES.into_iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
+        let mut languages = LANGUAGES.into_iter().chain([CHINESE]);
+        let found = languages.find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
         self.language = found.map_or_else(|| unsupported("the language", name), Ok)?;
         Ok(())
     }
@@ -78,15 +92,52 @@ impl Analyzer {
         self.stop_words.contains(word)
     }
 
+    pub(crate) fn is_chinese(&self) -> bool {
+        self.language.0 == CHINESE.0
+    }
+
     /// In lower case, without stop words.
-    pub(crate) fn words(&self, mut text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
-        let all = std::iter::from_fn(move || {
-            while !starts_with_word(text) {
-                text = text.get(1..)?;
+    pub(crate) fn words(&self, text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+        self.tokens(text).map(|token| token.word).filter(|word| !self.is_stop_word(word))
+    }
+
+    /// With the stop words.
+    pub(crate) fn tokens(&self, text: &[u8]) -> impl Iterator<Item = Token> {
+        let is_chinese = self.is_chinese();
+        let mut rest = text;
+        std::iter::from_fn(move || {
+            loop {
+                let start = text.len() - rest.len();
+                if is_chinese && let Some(pair) = chinese::take_pair(&mut rest) {
+                    return Some(Token { word: pair.into(), span: start..start + pair.len() });
+                }
+                if is_chinese && chinese::skip_punctuation(&mut rest) {
+                    continue;
+                }
+                if starts_with_word(rest) {
+                    let word = take_word_until(&mut rest, |rest| is_chinese && chinese::ends_word(rest));
+                    return Some(Token { word: lowercase(&word), span: start..text.len() - rest.len() });
+                }
+                rest = rest.get(1..)?;
             }
-            Some(lowercase(&take_word(&mut text)))
-        });
-        all.filter(|word| !self.is_stop_word(word))
+        })
+    }
+
+    /// The patterns of consecutive words that match the text.
+    pub(crate) fn phrase(&self, text: &[u8]) -> impl Iterator<Item = Pattern> {
+        let mut tokens = self.tokens(text).filter(|token| !self.is_stop_word(&token.word)).peekable();
+        let mut previous_end = 0;
+        std::iter::from_fn(move || {
+            let Token { word, span } = tokens.next()?;
+            let is_in_previous_pair = span.end == previous_end;
+            previous_end = span.end;
+            // In a document, another character may follow the last one of the phrase.
+            let is_open = self.is_chinese() && tokens.peek().is_none() && chinese::is_one_character(&word);
+            if is_open && is_in_previous_pair {
+                return None;
+            }
+            Some(Pattern::with_stars(word, false, is_open))
+        })
     }
 
     pub(crate) fn stem(&self, word: &[u8]) -> Vec<u8> {
@@ -124,8 +175,12 @@ pub fn starts_with_word(text: &[u8]) -> bool {
 
 /// A backslash makes the next character a part of the word.
 pub fn take_word(text: &mut &[u8]) -> Vec<u8> {
+    take_word_until(text, |_| false)
+}
+
+fn take_word_until(text: &mut &[u8], is_end: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     let mut word = vec![];
-    while starts_with_word(text) {
+    while starts_with_word(text) && !is_end(text) {
         let at = usize::from(text[0] == b'\\');
         word.push(text[at]);
         *text = &text[at + 1..];
@@ -155,6 +210,8 @@ pub enum PatternKind {
     Infix,
     /// Within this Levenshtein distance.
     Fuzzy(usize),
+    /// The text has `*`, `?` and backslashes.
+    Wildcard,
 }
 
 impl Pattern {
@@ -168,6 +225,12 @@ impl Pattern {
         Pattern { text, kind }
     }
 
+    /// The work units of matching this much text.
+    pub fn cost(&self, text: &[u8]) -> usize {
+        let passes = if self.kind == PatternKind::Wildcard { 1 + self.text.len() } else { 1 };
+        passes * text.len() / 16
+    }
+
     pub fn matches(&self, word: &[u8], analyzer: &Analyzer) -> bool {
         match &self.kind {
             PatternKind::Exact => word == self.text,
@@ -175,6 +238,7 @@ impl Pattern {
             PatternKind::Prefix => word.starts_with(&self.text),
             PatternKind::Suffix => word.ends_with(&self.text),
             PatternKind::Infix => word.len() >= self.text.len() && memchr::memmem::find(word, &self.text).is_some(),
+            PatternKind::Wildcard => word != EMPTY_WORD && wildcard::matches(&self.text, word),
             PatternKind::Fuzzy(distance) => {
                 word != EMPTY_WORD
                     && word.len().abs_diff(self.text.len()) <= size_of::<char>() * distance

@@ -8,10 +8,15 @@ use kv_core::{allowance, containment, msgpack, mutant};
 
 use crate::document::{Document, Record};
 use crate::entries::{self, Entries, Statistics, field_key, first_u64, key, truncate};
+use crate::partitions::Editor;
 use crate::schema::{FieldType, Flag, Schema};
+use crate::vector::VectorType;
+use crate::vector_cache::{FieldId, VectorCache};
 
 /// An upper estimate of what a change takes in a transaction, besides its term and its value.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
+/// The entries of a partitioned vector: its old and new code, location and head, and a task for each head.
+const PARTITION_ENTRIES: usize = 8;
 /// The work units of counting and stemming a word.
 const WORD_COST: usize = 64;
 
@@ -29,6 +34,39 @@ impl Change {
     }
 }
 
+#[derive(Default)]
+pub struct Changes {
+    pub entries: Vec<Change>,
+    /// The names of background tasks, which the caller must store and pass to [`crate::run_task`].
+    pub tasks: Vec<Bytes>,
+}
+
+impl Changes {
+    /// Adds the change of [`Statistics::bytes`], for changes that affect no other statistic.
+    pub(crate) fn count_bytes(&mut self, entries: &mut dyn Entries) -> PageResult<()> {
+        let stored = entries.get(entries::STATISTICS)?;
+        let statistics = Statistics::decode(stored.as_deref())?;
+        self.add_statistics(stored, statistics);
+        Ok(())
+    }
+
+    fn add_statistics(&mut self, stored: Option<Bytes>, mut statistics: Statistics) {
+        statistics.bytes = statistics.bytes.saturating_add_signed(self.entries.iter().map(Change::growth).sum());
+        let new = Some(msgpack::encode(&statistics).into());
+        if new != stored {
+            self.entries.push(Change { key: entries::STATISTICS.into(), old: stored, new });
+        }
+    }
+}
+
+/// An index that is being written.
+#[derive(Clone, Copy)]
+pub struct Target<'a> {
+    pub index: u64,
+    pub schema: &'a Schema,
+    pub vectors: &'a VectorCache,
+}
+
 impl Document {
     /// Whether the changes that add or remove the document certainly stay within `bytes_max`.
     pub fn fits(&self, schema: &Schema, bytes_max: usize) -> bool {
@@ -38,6 +76,10 @@ impl Document {
         for (position, field) in schema.fields.iter().enumerate() {
             if !matches!(field.kind, FieldType::Text { .. }) {
                 bytes += record.terms(position).count() * posting_bytes + self.vectors[position].len();
+            }
+            if matches!(&field.kind, FieldType::Vector(vector) if vector.is_partitioned) {
+                // The first vector also becomes a centroid.
+                bytes += PARTITION_ENTRIES * ENTRY_OVERHEAD_BYTES + self.vectors[position].len();
             }
         }
         let word_bytes = |word: &[u8]| 3 * ENTRY_OVERHEAD_BYTES + 5 * word.len();
@@ -51,12 +93,12 @@ impl Document {
 /// `may_have_entries`, they are not looked for.
 pub fn update(
     entries: &mut dyn Entries,
-    schema: &Schema,
+    target: Target,
     name: &Bytes,
     may_have_entries: bool,
     new: Option<Result<Document, String>>,
-) -> PageResult<Vec<Change>> {
-    let mut changes_for = |new| changes(entries, schema, name, may_have_entries, new);
+) -> PageResult<Changes> {
+    let mut changes_for = |new| changes(entries, target, name, may_have_entries, new);
     if !matches!(new, Some(Ok(_))) {
         return changes_for(new);
     }
@@ -67,11 +109,12 @@ pub fn update(
 
 fn changes(
     entries: &mut dyn Entries,
-    schema: &Schema,
+    target: Target,
     name: &Bytes,
     may_have_entries: bool,
     new: Option<Result<Document, String>>,
-) -> PageResult<Vec<Change>> {
+) -> PageResult<Changes> {
+    let schema = target.schema;
     let stored = entries.get(entries::STATISTICS)?;
     let mut statistics = Statistics::decode(stored.as_deref())?;
     let old_id = if may_have_entries { entries.get(&key(entries::NAME, name))? } else { None };
@@ -86,7 +129,7 @@ fn changes(
     let before = Record(old.as_deref().unwrap_or_default());
     let after = new.as_ref().map_or(Record::default(), |new| Record(&new.record));
     if before.0 == after.0 && old_failure == new_failure {
-        return Ok(vec![]);
+        return Ok(Changes::default());
     }
     allowance::spend(before.0.len() + after.0.len())?;
     statistics.last_id = statistics.last_id.max(id);
@@ -94,7 +137,7 @@ fn changes(
     statistics.failures = statistics.failures + u64::from(new_failure.is_some()) - u64::from(old_failure.is_some());
     statistics.words = statistics.words + after.words(schema).count() as u64 - before.words(schema).count() as u64;
 
-    let mut update = Update { entries, schema, name, id, before, after, changes: vec![] };
+    let mut update = Update { entries, target, name, id, before, after, changes: Changes::default() };
     for field in (0..schema.fields.len()).filter(|field| before.field(*field) != after.field(*field)) {
         update.field(field, new.as_ref().map_or(&[], |new| &new.vectors[field]))?;
     }
@@ -105,8 +148,7 @@ fn changes(
     update.change(key(entries::FAILURE, name), old_failure, new_failure);
     update.change(key(entries::NAME, name), old_id, new.as_ref().map(|_| Bytes::copy_from_slice(&id.to_be_bytes())));
     update.change(entries::document_key(id), old.clone(), new.as_ref().map(|new| new.record.clone()));
-    statistics.bytes = statistics.bytes.saturating_add_signed(update.changes.iter().map(Change::growth).sum());
-    update.change(entries::STATISTICS.into(), stored, Some(msgpack::encode(&statistics).into()));
+    update.changes.add_statistics(stored, statistics);
     Ok(update.changes)
 }
 
@@ -116,18 +158,18 @@ fn distinct_words<'a>(record: Record<'a>, schema: &Schema) -> BTreeSet<&'a [u8]>
 
 struct Update<'a> {
     entries: &'a mut dyn Entries,
-    schema: &'a Schema,
+    target: Target<'a>,
     name: &'a Bytes,
     id: u64,
     before: Record<'a>,
     after: Record<'a>,
-    changes: Vec<Change>,
+    changes: Changes,
 }
 
 impl Update<'_> {
     fn change(&mut self, key: Vec<u8>, old: Option<Bytes>, new: Option<Bytes>) {
         if old != new {
-            self.changes.push(Change { key, old, new });
+            self.changes.entries.push(Change { key, old, new });
         }
     }
 
@@ -140,12 +182,12 @@ impl Update<'_> {
     }
 
     fn field(&mut self, position: usize, vectors: &[u8]) -> PageResult<()> {
-        let field = &self.schema.fields[position];
+        let field = &self.target.schema.fields[position];
         if field.has(Flag::IndexMissing) && self.before.lacks(position) != self.after.lacks(position) {
             self.posting(&field_key(entries::MISSING, position, b""), self.name.clone(), self.after.lacks(position));
         }
         match &field.kind {
-            FieldType::Vector(vector) => self.vectors(position, self.id / vector.block_ids(), vectors)?,
+            FieldType::Vector(vector) => self.vectors(position, vector, vectors)?,
             FieldType::Text { .. } => {}
             _ if field.has(Flag::NoIndex) => {}
             _ => {
@@ -160,7 +202,8 @@ impl Update<'_> {
         Ok(())
     }
 
-    fn vectors(&mut self, field: usize, block: u64, new: &[u8]) -> PageResult<()> {
+    fn vectors(&mut self, field: usize, kind: &VectorType, new: &[u8]) -> PageResult<()> {
+        let block = self.id / kind.block_ids();
         let vector_key = entries::vector_key(field, block, self.id);
         let old = self.before.terms(field).next().map(|_| self.entries.get(&vector_key)?.ok_or(PageError::Missing));
         let old = old.transpose()?;
@@ -170,6 +213,17 @@ impl Update<'_> {
         let hashes = old.iter().chain(&new).map(|vectors| entries::vector_hash(self.id, vectors));
         let digest = hashes.fold(stored.as_deref().map_or(0, first_u64), |digest, hash| digest ^ hash);
         self.change(block_key, stored, (digest != 0).then(|| Bytes::copy_from_slice(&digest.to_be_bytes())));
+        if kind.is_partitioned {
+            let field = FieldId { index: self.target.index, position: field };
+            let mut editor = Editor::new(self.entries, self.target.vectors, field, kind)?;
+            if let Some(old) = &old {
+                editor.remove(self.id, old)?;
+            }
+            if let Some(new) = &new {
+                editor.insert(self.id, new)?;
+            }
+            editor.finish(&mut self.changes);
+        }
         self.change(vector_key, old, new);
         Ok(())
     }
@@ -181,7 +235,8 @@ impl Update<'_> {
         let old = self.entries.get(&word_key)?;
         let count = old.as_deref().map_or(0, first_u64).checked_add_signed(if is_added { 1 } else { -1 });
         let count = count.ok_or(PageError::Missing)?;
-        let stem = old.as_ref().map_or_else(|| self.schema.analyzer.stem(word), |old| old[size_of::<u64>()..].into());
+        let stem =
+            old.as_ref().map_or_else(|| self.target.schema.analyzer.stem(word), |old| old[size_of::<u64>()..].into());
         if stem != word && (old.is_none() || count == 0) {
             self.toggle(entries::stem_key(&stem, word), Bytes::new(), is_added);
         }

@@ -3,7 +3,7 @@
 //! An index keeps a vector *packed*: as little-endian `f64` for `FLOAT64` and `f32` otherwise, and scaled to length 1
 //! for the cosine distance.
 
-use std::ops::{Add, Mul, Sub};
+use std::ops::{Add, Mul, RangeInclusive, Sub};
 
 use kv_json::decode_half;
 
@@ -11,6 +11,12 @@ use crate::arguments::Arguments;
 use crate::{Result, invalid, unsupported};
 
 const DIMENSIONS_MAX: usize = 32_768;
+/// With more, the steps of a split would take too long.
+const PARTITIONED_DIMENSIONS_MAX: usize = 4096;
+const PARTITION_SIZE: usize = 1000;
+const PARTITION_SIZES: RangeInclusive<usize> = 8..=4000;
+/// Sums of products of vectors up to this squared length cannot overflow an `f32`.
+const CODED_SQUARED_LENGTH_MAX: f32 = 1e30;
 const BLOCK_BYTES: usize = 256 << 10;
 const BLOCK_IDS_MAX: usize = 256;
 /// The independent sums of a distance. Every CPU adds in the same order, so all replicas get the same result.
@@ -30,7 +36,7 @@ const ELEMENTS: [(&str, usize, Decode); 6] = [
 const METRICS: [(&str, Metric); 3] = [("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Metric {
+pub(crate) enum Metric {
     L2,
     InnerProduct,
     Cosine,
@@ -42,9 +48,16 @@ pub struct VectorType {
     pub metric_name: &'static str,
     /// `M` and `EF_CONSTRUCTION` of an `HNSW` field, which only `FT.INFO` uses.
     pub graph: Option<[usize; 2]>,
+    /// Whether the index has [partitions](crate::partitions) for the field.
+    pub is_partitioned: bool,
+    pub(crate) partition_size: usize,
+    /// Whether the definition has `PARTITION_SIZE`.
+    pub(crate) has_partition_size: bool,
+    /// The default of the queries, or zero.
+    pub ef_runtime: usize,
+    pub(crate) metric: Metric,
     element_bytes: usize,
     decode: Decode,
-    metric: Metric,
 }
 
 impl PartialEq for VectorType {
@@ -64,13 +77,20 @@ impl VectorType {
         let mut element = String::new();
         let mut metric = String::new();
         let mut dimensions = 0;
+        let mut partition_size = None;
+        let mut ef_runtime = 0;
         while let Some(option) = options.option() {
             match (&*option, &mut graph) {
                 ("TYPE", _) => element = options.keyword()?,
                 ("DISTANCE_METRIC", _) => metric = options.keyword()?,
                 ("DIM", _) => dimensions = options.count()?,
                 ("M", Some([value, _])) | ("EF_CONSTRUCTION", Some([_, value])) => *value = options.count()?,
-                ("INITIAL_CAP" | "BLOCK_SIZE", _) | ("EF_RUNTIME" | "EPSILON", Some(_)) => _ = options.weight()?,
+                ("EF_RUNTIME", Some(_)) => ef_runtime = options.weight()? as usize,
+                ("PARTITION_SIZE", Some(_)) => match options.count()? {
+                    size if PARTITION_SIZES.contains(&size) => partition_size = Some(size),
+                    _ => return options.expected(&format!("{} to {}", PARTITION_SIZES.start(), PARTITION_SIZES.end())),
+                },
+                ("INITIAL_CAP" | "BLOCK_SIZE", _) | ("EPSILON", Some(_)) => _ = options.weight()?,
                 _ => return unsupported("the vector option", option.as_bytes()),
             }
         }
@@ -83,7 +103,41 @@ impl VectorType {
         let Some((metric_name, metric)) = METRICS.into_iter().find(|known| known.0 == metric) else {
             return unsupported("the distance metric", metric.as_bytes());
         };
-        Ok(VectorType { dimensions, element_name, metric_name, graph, element_bytes, decode, metric })
+        Ok(VectorType {
+            dimensions,
+            element_name,
+            metric_name,
+            graph,
+            is_partitioned: false,
+            partition_size: partition_size.unwrap_or(PARTITION_SIZE),
+            has_partition_size: partition_size.is_some(),
+            ef_runtime,
+            metric,
+            element_bytes,
+            decode,
+        })
+    }
+
+    pub(crate) fn can_be_partitioned(&self) -> bool {
+        self.graph.is_some() && self.dimensions <= PARTITIONED_DIMENSIONS_MAX
+    }
+
+    /// `None` unless `packed` is one vector that can have a code.
+    pub(crate) fn to_floats(&self, packed: &[u8]) -> Option<Vec<f32>> {
+        if packed.len() != self.packed_bytes() {
+            return None;
+        }
+        let floats: Vec<f32> = match self.is_double() {
+            true => packed.as_chunks().0.iter().map(|bytes| f64::from_le_bytes(*bytes) as f32).collect(),
+            false => packed.as_chunks().0.iter().copied().map(f32::from_le_bytes).collect(),
+        };
+        let squared_length: f32 = floats.iter().map(|element| element * element).sum();
+        (squared_length <= CODED_SQUARED_LENGTH_MAX).then_some(floats)
+    }
+
+    /// A score that is 1 for equal vectors of length 1, and falls with the distance.
+    pub(crate) fn similarity(&self, distance: f64) -> f64 {
+        if self.metric == Metric::L2 { 1.0 / (1.0 + distance) } else { 1.0 - distance / 2.0 }
     }
 
     fn is_double(&self) -> bool {

@@ -70,6 +70,8 @@ pub trait Groups: Any + Send + Sync {
     /// For each bucket with one shard, how many transactions on this node have used several hash slots.
     fn cross_slot_counts(&self) -> BTreeMap<String, u64>;
 
+    fn search_usage(&self) -> SearchUsage;
+
     /// Of the groups that this node leads.
     fn paused_indexes(&self) -> Vec<PausedIndex>;
 
@@ -194,4 +196,16 @@ impl NonAtomicTransactions {
     pub fn counts(&self) -> BTreeMap<Bytes, u64> {
         lock(&self.0).clone()
     }
+}
+
+/// The sums over this node's replicas of all shards.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SearchUsage {
+    pub searches: u64,
+    /// Those that ran on a snapshot.
+    pub long_searches: u64,
+    /// Those that exceeded their time or memory.
+    pub searches_at_limit: u64,
+    pub index_tasks: u64,
+    pub vector_cache_bytes: u64,
 }

@@ -17,6 +17,10 @@ use super::transaction::Transaction;
 pub struct Counters {
     pub steps: AtomicU64,
     pub cross_slot: AtomicU64,
+    /// These three are described by [`kv_node::groups::SearchUsage`].
+    pub searches: AtomicU64,
+    pub long_searches: AtomicU64,
+    pub searches_at_limit: AtomicU64,
 }
 
 /// The slots that the running step has used.

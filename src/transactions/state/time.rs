@@ -102,7 +102,8 @@ impl Transaction {
         Ok(allowance::check_time()?)
     }
 
-    pub(super) fn elapsed(&self) -> Duration {
+    /// Since some fixed moment.
+    pub fn elapsed(&self) -> Duration {
         (self.settings.stopwatch)()
     }
 }

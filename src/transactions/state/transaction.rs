@@ -136,6 +136,8 @@ pub struct Input {
     pub has_older_nodes: bool,
     /// Whether all nodes can read paged strings, deltas and blobs.
     pub allows_version_8: bool,
+    /// Whether all nodes can keep the indexes of release 0.1.7.
+    pub allows_version_9: bool,
 }
 
 /// Reused from step to step, between `begin` and a commit or rollback.

@@ -49,8 +49,9 @@
 //!
 //! The Cluster clients of `make explore` catch ScanCurrentSlots, RedirectToFormerPrimary and EvictFromLargestShard. Its
 //! large values catch DropVisibleExtent, ApplyDeltaToAnyBase and KeepSimilarChunk, and its searches
-//! KeepStaleIndexEntry. Its planted panics catch CommitAfterPanic, and its databases TrustUnusedDatabase and
-//! LimitEachDatabase. Its shared pages catch KeepChangesOfFailedStep and SkipDirectWrite.
+//! KeepStaleIndexEntry, KeepDeletedCode and DropMovedVector. Its planted panics catch CommitAfterPanic, and its
+//! databases TrustUnusedDatabase and LimitEachDatabase. Its shared pages catch KeepChangesOfFailedStep and
+//! SkipDirectWrite.
 //!
 //! Four more mutants affect only the coordination service and are caught by `tests/simulation/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.

@@ -58,7 +58,7 @@ impl Takes {
 }
 
 /// `SHA` stands for the digest of `return 1`, which is loaded first.
-const RESP: [(Takes, &str); 29] = [
+const RESP: [(Takes, &str); 30] = [
     (
         LOGIN,
         r#"SCRIPT LOAD "return 1"; SCRIPT EXISTS SHA; EVAL "return 1" 0; PING; ECHO a; HELLO; ACL WHOAMI; SELECT 0; CLIENT ID; COMMAND COUNT;
@@ -135,7 +135,8 @@ const RESP: [(Takes, &str); 29] = [
     (BOTH, "JSON.MSET j $ 1 k $ 1; MSETEX 2 k 1 l 1; SET k 1 IFDNE x"),
     // A change also needs permissions on the prefixes of its index, which `redis/search.rs` tests.
     (READ, "FT.CREATE i SCHEMA t TAG; FT.DROPINDEX i; FT.ALIASADD a i; FT.ALIASUPDATE a i; FT.ALIASDEL a"),
-    (READ, "FT.SEARCH i *; FT.AGGREGATE i *; FT.INFO i"),
+    (READ, "FT.SEARCH i *; FT.AGGREGATE i *; FT.INFO i; FT.TAGVALS i t; FT.HYBRID i SEARCH * VSIM @v a"),
+    (READ, "FT.ALTER i SCHEMA ADD u TAG"),
     (LOGIN, "FUNCTION DUMP; MODULE LIST; FT._LIST; FT.CURSOR READ i 1"),
     (ADMIN, "FUNCTION RESTORE x; SCRIPT SHOW SHA; COMMANDLOG RESET SLOW"),
     (WATCH, "MONITOR"),

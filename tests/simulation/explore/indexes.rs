@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::durability::KEY_PREFIX;
 use super::large_values::{check_no_damage, send_all};
 use super::panics;
+use super::vectors::Vectors;
 use crate::plan::Plan;
 use crate::recorder::Recorder;
 use crate::redis_clients::{FINAL_READ_ATTEMPTS, RETRY_PAUSE};
@@ -50,6 +51,7 @@ async fn compare(node: u32, may_be_stale: bool, rng: &mut StdRng) -> Result<bool
 pub async fn run(nodes: u32, duration: Duration, seed: u64) -> Result<(), String> {
     let rng = &mut StdRng::seed_from_u64(seed);
     let end = Instant::now() + duration;
+    let mut vectors = Vectors::default();
     for node in (1..=nodes).cycle().take_while(|_| Instant::now() < end) {
         let mut writes = Vec::from_iter((0..WRITES_PER_ROUND).map(|_| WORKLOAD.write(rng)));
         writes.extend(rng.random_ratio(1, 10).then(|| "FT.DROPINDEX HASH".into()));
@@ -58,6 +60,7 @@ pub async fn run(nodes: u32, duration: Duration, seed: u64) -> Result<(), String
         send_all(node, false, &transaction(writes)).await;
         panics::trigger(node, rng).await?;
         compare(node, rng.random(), rng).await?;
+        vectors.run_round(node, rng).await?;
         sleep(RETRY_PAUSE).await;
     }
     Ok(())

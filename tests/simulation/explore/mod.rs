@@ -26,6 +26,7 @@ mod plans;
 pub mod recovery;
 mod search;
 pub mod shared_pages;
+mod vectors;
 
 use std::collections::BTreeMap;
 

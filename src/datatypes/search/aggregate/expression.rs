@@ -5,16 +5,19 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_core::allowance::BYTES_PER_WORK_UNIT;
 
+use super::functions::{self, Function};
 use crate::arguments::{keyword, parse_number};
 use crate::matches::{Cell, Row};
 use crate::query::scanner::{Scanner, unescape};
-use crate::{Meter, Result, invalid, quote, unsupported};
+use crate::{Error, Meter, Result, invalid, quote, unsupported};
 
 /// From the loosest to the tightest.
 const OPERATORS: [&[&str]; 6] =
     [&["||"], &["&&"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"], &["^"]];
 
-type Function = fn(&Cell) -> Result<Cell>;
+/// For the arguments of one function.
+const ARGUMENT_BYTES_MAX: usize = 64 << 20;
+
 /// Gets each property that an expression uses.
 type OnProperty<'a> = &'a mut dyn FnMut(&Bytes) -> Result<()>;
 
@@ -22,7 +25,9 @@ pub enum Expression {
     Literal(Cell),
     Property(Bytes),
     Parameter(Bytes),
-    Call(Function, Box<Expression>),
+    Call(Function, Vec<Expression>),
+    /// A condition, and the results if it is true and if it is false.
+    Case(Box<[Expression; 3]>),
     /// Evaluated from left to right.
     Chain(Box<Expression>, Vec<(&'static str, Expression)>),
 }
@@ -42,7 +47,22 @@ impl Expression {
                 Some(value) => Cell::Text(value.clone()),
                 None => return invalid(format!("No such parameter {}", quote(name))),
             },
-            Expression::Call(function, argument) => function(&argument.evaluate(row, parameters, meter)?)?,
+            Expression::Call(function, arguments) => {
+                let mut cells = Vec::with_capacity(arguments.len());
+                let mut bytes = 0;
+                for argument in arguments {
+                    bytes += cells.push_mut(argument.evaluate(row, parameters, meter)?).bytes();
+                    if bytes > ARGUMENT_BYTES_MAX {
+                        return Err(Error::TooLarge(ARGUMENT_BYTES_MAX));
+                    }
+                }
+                function(&cells)?
+            }
+            Expression::Case(parts) => {
+                let [condition, if_true, if_false] = &**parts;
+                let chosen = if is_true(&condition.evaluate(row, parameters, meter)?) { if_true } else { if_false };
+                chosen.evaluate(row, parameters, meter)?
+            }
             Expression::Chain(first, rest) => {
                 let mut left = first.evaluate(row, parameters, meter)?;
                 for (operator, right) in rest {
@@ -88,20 +108,36 @@ fn operand(input: &mut Scanner, on_property: OnProperty) -> Result<Expression> {
     }
     let sign = ["-", "!"].into_iter().find(|sign| input.eat(sign));
     let name = sign.map_or_else(|| input.word(), |sign| Ok(sign.into()))?;
-    let function: Function = match &*keyword(&name) {
+    let upper = keyword(&name);
+    match &*upper {
         "NULL" => return Ok(Expression::Literal(Cell::Null)),
-        "-" => |cell| calculate(cell, |number| -number),
-        "!" => |cell| Ok(boolean(!is_true(cell))),
-        "EXISTS" => |cell| Ok(boolean(!cell.is_null())),
-        "ABS" => |cell| calculate(cell, f64::abs),
-        "CEIL" => |cell| calculate(cell, f64::ceil),
-        "FLOOR" => |cell| calculate(cell, f64::floor),
-        "SQRT" => |cell| calculate(cell, f64::sqrt),
-        "LOG" => |cell| calculate(cell, f64::ln),
-        "EXP" => |cell| calculate(cell, f64::exp),
-        _ => return unsupported("the function", &name),
-    };
-    Ok(Expression::Call(function, chain(input, OPERATORS.len(), on_property)?.into()))
+        "INF" => return Ok(Expression::Literal(Cell::Number(f64::INFINITY))),
+        "CASE" => {
+            let Ok(parts) = Box::try_from(arguments(input, on_property)?) else {
+                return input.expected("three arguments of `case` before this");
+            };
+            return Ok(Expression::Case(parts));
+        }
+        _ => {}
+    }
+    let Some((counts, function)) = functions::find(&upper) else { return unsupported("the function", &name) };
+    let arguments = arguments(input, on_property)?;
+    if !counts.contains(&arguments.len()) {
+        return invalid(format!("the function {} does not take {} arguments", quote(&name), arguments.len()));
+    }
+    Ok(Expression::Call(function, arguments))
+}
+
+/// A single argument needs no parentheses.
+fn arguments(input: &mut Scanner, on_property: OnProperty) -> Result<Vec<Expression>> {
+    if !input.eat("(") {
+        return Ok(vec![chain(input, OPERATORS.len(), on_property)?]);
+    }
+    let mut arguments = vec![chain(input, 0, on_property)?];
+    while input.eat(",") {
+        arguments.push(chain(input, 0, on_property)?);
+    }
+    input.require(")").map(|()| arguments)
 }
 
 fn number(input: &mut Scanner) -> Result<Expression> {
@@ -123,11 +159,11 @@ pub fn is_true(cell: &Cell) -> bool {
     }
 }
 
-fn boolean(value: bool) -> Cell {
+pub fn boolean(value: bool) -> Cell {
     Cell::Number(u8::from(value).into())
 }
 
-fn calculate(cell: &Cell, function: impl Fn(f64) -> f64) -> Result<Cell> {
+pub fn calculate(cell: &Cell, function: impl Fn(f64) -> f64) -> Result<Cell> {
     match cell.to_number() {
         Some(number) => Ok(Cell::Number(function(number) + 0.0)),
         None if cell.is_null() => Ok(Cell::Null),

@@ -23,7 +23,7 @@ const FIELD_PREFIX_BYTES: usize = 2;
 pub struct Candidates {
     /// In order. `None` for all documents.
     pub ids: Option<Vec<u64>>,
-    /// Whether all of them match.
+    /// Whether all of them match, and the user may read them.
     pub is_exact: bool,
     /// Some names from the postings, which save reading the records.
     pub names: HashMap<u64, Bytes>,
@@ -46,24 +46,19 @@ struct Planner<'s, 'a> {
 }
 
 impl Search<'_> {
-    pub(super) fn candidates(&mut self) -> Result<Candidates> {
+    /// If that takes more than `postings_max` postings, all documents are candidates.
+    pub(super) fn candidates(&mut self, postings_max: usize) -> Result<Candidates> {
         let root = &Plan::of(&self.query.root);
-        let limit_max = self.scope.bytes_max / size_of::<u64>() / 2;
+        let limit_max = postings_max.min(self.scope.bytes_max / size_of::<u64>() / 2);
         let mut planner = Planner { search: self, names: HashMap::default(), limit_max, is_narrowing: false };
-        if !root.has_postings {
-            return Ok(Candidates { ids: None, is_exact: root.is_everything, names: planner.names });
-        }
-        let mut limit = if root.has_choice { FIRST_LIMIT } else { limit_max };
-        loop {
-            if let Some(Found { ids, needs_check, .. }) = planner.find(root, limit)? {
-                return Ok(Candidates { ids: Some(ids), is_exact: !needs_check, names: planner.names });
-            }
-            if limit >= limit_max {
-                break;
-            }
-            limit = limit_max.min(LIMIT_GROWTH * limit);
-        }
-        Ok(Candidates { ids: None, is_exact: root.is_everything, names: planner.names })
+        let found = planner.find_in_rounds(root)?;
+        let names = planner.names;
+        let reads_all = self.scope.readable.is_none();
+        let Some(Found { mut ids, needs_check, .. }) = found else {
+            return Ok(Candidates { ids: None, is_exact: root.is_everything && reads_all, names });
+        };
+        ids.retain(|id| !self.outdated.contains(id));
+        Ok(Candidates { ids: Some(ids), is_exact: !needs_check && reads_all, names })
     }
 }
 
@@ -82,18 +77,18 @@ impl Plan<'_> {
     fn of(node: &Node) -> Plan<'_> {
         let children = match node {
             Node::And(children) | Node::Or(children) => children.iter().map(Plan::of).collect(),
-            Node::Not(child) | Node::Weighted(child, _) => vec![Plan::of(child)],
+            Node::Not(child) | Node::Weighted(child, _) | Node::Close(child, _) => vec![Plan::of(child)],
             _ => vec![],
         };
         let has_postings = match node {
             Node::And(_) => children.iter().any(|child| child.has_postings),
-            Node::Or(_) | Node::Weighted(..) => children.iter().all(|child| child.has_postings),
-            Node::Not(_) | Node::Optional(_) => false,
+            Node::Or(_) | Node::Weighted(..) | Node::Close(..) => children.iter().all(|child| child.has_postings),
+            Node::Not(_) | Node::Optional(_) | Node::Present(_) => false,
             _ => true,
         };
         let has_choice = match node {
             Node::And(_) => true,
-            Node::Or(_) | Node::Weighted(..) => children.iter().any(|child| child.has_choice),
+            Node::Or(_) | Node::Weighted(..) | Node::Close(..) => children.iter().any(|child| child.has_choice),
             _ => false,
         };
         let is_everything = match node {
@@ -105,6 +100,20 @@ impl Plan<'_> {
 }
 
 impl Planner<'_, '_> {
+    fn find_in_rounds(&mut self, root: &Plan) -> Result<Option<Found>> {
+        if !root.has_postings {
+            return Ok(None);
+        }
+        let mut limit = if root.has_choice { FIRST_LIMIT } else { self.limit_max };
+        loop {
+            let found = self.find(root, limit)?;
+            if found.is_some() || limit >= self.limit_max {
+                return Ok(found);
+            }
+            limit = self.limit_max.min(LIMIT_GROWTH * limit);
+        }
+    }
+
     /// `None` if that takes more than `limit` postings.
     fn find(&mut self, plan: &Plan, limit: usize) -> Result<Option<Found>> {
         let mut found = Found::default();
@@ -122,7 +131,8 @@ impl Planner<'_, '_> {
         let Some(room) = limit.checked_sub(found.cost) else { return Ok(()) };
         self.search.reader.source.spend(1)?;
         match plan.node {
-            Node::Or(_) | Node::Weighted(..) => {
+            // The words of a `Close` node always need a check.
+            Node::Or(_) | Node::Weighted(..) | Node::Close(..) => {
                 plan.children.iter().try_for_each(|child| self.add(child, limit, found))?
             }
             Node::And(_) if let Some(mut common) = self.intersect(&plan.children, room)? => {
@@ -130,11 +140,11 @@ impl Planner<'_, '_> {
                 found.needs_check |= common.needs_check;
                 found.cost += common.cost;
             }
-            Node::And(_) | Node::Not(_) | Node::Optional(_) => found.cost = limit + 1,
+            Node::And(_) | Node::Not(_) | Node::Optional(_) | Node::Present(_) => found.cost = limit + 1,
             Node::Words(terms) => {
                 let expansions = self.search.vocabulary.expansions[terms.clone()].iter();
-                let rarest = expansions.min_by_key(|expansion| expansion.postings).expect("a phrase has a word");
-                if rarest.postings > room {
+                let rarest = expansions.min_by_key(|expansion| expansion.cost).expect("a phrase has a word");
+                if rarest.cost > room {
                     found.cost = limit + 1;
                     return Ok(());
                 }
@@ -164,7 +174,7 @@ impl Planner<'_, '_> {
                 let cost = self.search.reader.statistics()?.documents as usize / (4 * ENTRIES_PER_LOOKUP);
                 found.cost += cost;
                 if cost <= room {
-                    self.search.compare(*clause, None, &mut |id, distance| {
+                    self.search.compare(&self.search.query.vectors[*clause], None, &mut |id, distance| {
                         if distance <= *radius && found.cost <= limit {
                             found.ids.push(id);
                             found.cost += 1;

@@ -91,10 +91,14 @@ impl Scan {
         Scan { prefix, after: Some(Bytes::new()), page: Default::default(), limit: PAGE_ENTRIES_MIN }
     }
 
+    pub fn after(prefix: Vec<u8>, key: Vec<u8>) -> Scan {
+        Scan { after: Some(key.into()), ..Scan::new(prefix) }
+    }
+
     /// Starts after `low`. It may continue beyond `high`.
     pub fn between(low: Vec<u8>, high: &[u8]) -> Scan {
         let common = low.iter().zip(high).take_while(|(low, high)| low == high).count();
-        Scan { after: Some(low.into()), ..Scan::new(high[..common].into()) }
+        Scan::after(high[..common].into(), low)
     }
 
     pub fn next(&mut self, reader: &mut Reader) -> Result<Option<(Bytes, Bytes)>> {

@@ -16,6 +16,8 @@ use crate::{Error, Result, invalid, quote};
 
 /// For all terms of a query.
 const EXPANSIONS_MAX: usize = 50_000;
+/// The cut words that the patterns of a query expand to. With more, the search checks all documents instead.
+const CUT_WORDS_MAX: usize = 1000;
 /// The work units of comparing a word with a pattern.
 const PATTERN_COST: usize = 16;
 const BM25_K1: f64 = 1.2;
@@ -24,7 +26,10 @@ const BM25_B: f64 = 0.75;
 #[derive(Default)]
 pub struct Expansion {
     pub words: Vec<Vec<u8>>,
-    pub postings: usize,
+    /// The number of postings that a search for the term must read. `usize::MAX` if `words` is incomplete.
+    pub cost: usize,
+    /// Those of the words that are known to match.
+    postings: usize,
 }
 
 #[derive(Default)]
@@ -33,6 +38,7 @@ pub struct Vocabulary {
     pub expansions: Vec<Expansion>,
     terms_by_word: HashMap<Vec<u8>, Vec<usize>>,
     size: usize,
+    cut_words: usize,
     /// Zero for a user who may not read the whole index, whose scores must not reveal the other documents.
     documents: f64,
     mean_length: Option<f64>,
@@ -43,6 +49,8 @@ pub struct Vocabulary {
 pub struct Occurrences {
     /// A term, a field and a position, in order.
     places: Vec<[usize; 3]>,
+    /// Each field with words, and the position of its last one, in order.
+    field_lengths: Vec<(usize, usize)>,
     /// What the scorer divides frequencies by.
     length: f64,
 }
@@ -53,8 +61,13 @@ impl Occurrences {
         &rest[..rest.partition_point(|place| place[0] == term)]
     }
 
-    pub fn has_phrase(&self, terms: &std::ops::Range<usize>) -> bool {
-        self.of(terms.start).iter().any(|[first, field, at]| {
+    pub fn position_in_document(&self, field: usize, at: usize) -> usize {
+        at + self.field_lengths.iter().take_while(|(other, _)| *other < field).map(|(_, length)| length).sum::<usize>()
+    }
+
+    /// The places at which the phrase begins.
+    pub fn of_phrase(&self, terms: &std::ops::Range<usize>) -> impl Iterator<Item = &[usize; 3]> {
+        self.of(terms.start).iter().filter(|[first, field, at]| {
             (1..terms.len()).all(|next| self.places.binary_search(&[first + next, *field, at + next]).is_ok())
         })
     }
@@ -92,8 +105,12 @@ impl Vocabulary {
                 let prefix = if *kind == PatternKind::Prefix { truncate(&pattern.text) } else { b"" };
                 let mut scan = Scan::new(key(entries::WORD, prefix));
                 while let Some((key, value)) = scan.next(reader)? {
-                    if key[1..].len() == TERM_BYTES_MAX || pattern.matches(&key[1..], analyzer) {
-                        self.add(pattern, &key[1..], &value)?;
+                    let word = &key[1..];
+                    reader.source.spend(pattern.cost(word))?;
+                    if word.len() == TERM_BYTES_MAX && !matches!(kind, PatternKind::Fuzzy(_)) {
+                        self.add_cut(word, &value);
+                    } else if pattern.matches(word, analyzer) {
+                        self.add(pattern, word, &value)?;
                     }
                 }
             }
@@ -106,6 +123,18 @@ impl Vocabulary {
         Ok(())
     }
 
+    /// The index has only the start of a long word, so any pattern may match the rest.
+    fn add_cut(&mut self, word: &[u8], value: &[u8]) {
+        let expansion = self.expansions.last_mut().expect("a term is being expanded");
+        self.cut_words += 1;
+        if self.cut_words > CUT_WORDS_MAX {
+            expansion.cost = usize::MAX;
+            return;
+        }
+        expansion.words.push(word.into());
+        expansion.cost += first_u64(value) as usize;
+    }
+
     fn add(&mut self, pattern: &Pattern, word: &[u8], value: &[u8]) -> Result<()> {
         self.size += 1;
         if self.size > EXPANSIONS_MAX {
@@ -115,8 +144,11 @@ impl Vocabulary {
             ));
         }
         let term = self.expansions.len() - 1;
-        self.expansions[term].words.push(word.into());
-        self.expansions[term].postings += first_u64(value) as usize;
+        let expansion = &mut self.expansions[term];
+        let postings = first_u64(value) as usize;
+        expansion.words.push(word.into());
+        expansion.postings += postings;
+        expansion.cost = expansion.cost.saturating_add(postings);
         self.terms_by_word.entry(word.into()).or_default().push(term);
         Ok(())
     }
@@ -131,7 +163,7 @@ impl Vocabulary {
         let all = self.documents.max(1.0);
         let with_term = (self.expansions[term].postings as f64).clamp(1.0, all);
         match scorer {
-            Scorer::Bm25 => {
+            Scorer::Bm25 | Scorer::Bm25Tanh => {
                 let rarity = ((all - with_term + 0.5) / (with_term + 0.5)).ln_1p();
                 let length = self.mean_length.map_or(1.0, |mean| found.length / mean);
                 rarity * frequency * (BM25_K1 + 1.0) / (frequency + BM25_K1 * (1.0 - BM25_B + BM25_B * length))
@@ -154,6 +186,10 @@ impl super::Search<'_> {
         }
         let mut counts = HashMap::default();
         for (field, at, word) in record.words(schema) {
+            match found.field_lengths.last_mut() {
+                Some((last, length)) if *last == field => *length = at,
+                _ => found.field_lengths.push((field, at)),
+            }
             found.length = match self.request.scorer {
                 Scorer::TfIdf => found.length.max(*counts.entry(word).and_modify(|count| *count += 1.0).or_insert(1.0)),
                 _ => found.length + 1.0,
@@ -162,7 +198,7 @@ impl super::Search<'_> {
                 let Some(known) = self.vocabulary.terms_by_word.get(word) else { continue };
                 known
             } else {
-                self.reader.source.spend((PATTERN_COST + word.len() / 8) * terms.len())?;
+                self.reader.source.spend(terms.iter().map(|term| PATTERN_COST + term.pattern.cost(word)).sum())?;
                 &Vec::from_iter((0..terms.len()).filter(|term| terms[*term].pattern.matches(word, &schema.analyzer)))
             };
             self.reader.source.spend(matching.len())?;

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 
 use super::parser::Parser;
-use super::scanner::unescape;
+use super::scanner::{unescape, unescape_parameter};
 use super::{Node, VectorClause};
 use crate::arguments::{keyword, parse_count, parse_number, parse_weight};
 use crate::document::{fold_case, normalize_tag};
 use crate::geo::Circle;
 use crate::schema::{FieldType, Flag};
-use crate::text::{Pattern, PatternKind};
+use crate::text::{Pattern, PatternKind, starts_with_word};
 use crate::{Result, invalid, quote, unsupported};
 
 const VECTORS_MAX: usize = 64;
@@ -46,6 +46,13 @@ impl Parser<'_> {
         if self.input.eat_pair(":", "{") {
             return self.tags(field).map(Some);
         }
+        // A field of text may also have a pattern that starts with a star.
+        if !matches!(self.schema.fields[field].kind, FieldType::Text { .. }) && self.input.eat_pair(":", "*") {
+            if starts_with_word(self.input.rest) {
+                return self.wrong_type(field, "TEXT");
+            }
+            return Ok(Some(Node::Present(field)));
+        }
         if self.input.eat_pair(":", "[") {
             return self.brackets(field).map(Some);
         }
@@ -67,12 +74,10 @@ impl Parser<'_> {
         let mut patterns = vec![];
         loop {
             self.count_condition()?;
-            let has_leading = self.input.eat("*");
-            let text = self.tag()?;
-            let pattern = Pattern::with_stars(fold_case(field, &text), has_leading, self.input.eat("*"));
+            let pattern = self.tag_pattern()?;
             if pattern.kind != PatternKind::Exact {
-                patterns.push(pattern);
-            } else if whole.push_mut(normalize_tag(field, &text)).is_empty() {
+                patterns.push(Pattern { text: fold_case(field, &pattern.text), ..pattern });
+            } else if whole.push_mut(normalize_tag(field, &pattern.text)).is_empty() {
                 self.require_index_empty(&[position])?;
             }
             if !self.input.eat("|") {
@@ -82,17 +87,24 @@ impl Parser<'_> {
         }
     }
 
+    fn tag_pattern(&mut self) -> Result<Pattern> {
+        self.input.peek();
+        if let Some(text) = self.wildcard()? {
+            return Ok(Pattern { text: text.into(), kind: PatternKind::Wildcard });
+        }
+        let has_leading = self.input.eat("*");
+        let text = self.tag()?;
+        Ok(Pattern::with_stars(text, has_leading, self.input.eat("*")))
+    }
+
     fn tag(&mut self) -> Result<Vec<u8>> {
         if let Some(value) = self.parameter()? {
-            return Ok(value.into());
+            return Ok(unescape_parameter(value));
         }
         if let Some(text) = self.input.quoted() {
             return Ok(unescape(text));
         }
         let rest = self.input.rest;
-        if rest.starts_with(b"w'") {
-            return unsupported("the wildcard syntax", b"w'...'");
-        }
         let mut at = 0;
         let mut end = 0;
         while let Some(byte) = rest.get(at).filter(|byte| !b"{}|*".contains(byte)) {
@@ -111,6 +123,9 @@ impl Parser<'_> {
             let clause = self.vector(field)?;
             self.input.require("]")?;
             return Ok(Node::Near(clause, self.query.vectors[clause].kind.round(radius)));
+        }
+        if let Some(name) = ["WITHIN", "CONTAINS", "INTERSECTS", "DISJOINT"].iter().find(|name| self.input.eat(name)) {
+            return unsupported("the GEOSHAPE condition", name.as_bytes());
         }
         let mut operands = vec![];
         while operands.len() < OPERANDS_MAX && self.input.peek() != Some(b']') {
@@ -167,7 +182,8 @@ impl Parser<'_> {
         if self.query.vectors.len() == VECTORS_MAX {
             return invalid(format!("a query is limited to {VECTORS_MAX} vectors"));
         }
-        self.query.vectors.push(VectorClause { field, kind, packed: kind.pack_blob(blob)?, alias: None });
+        let packed = kind.pack_blob(blob)?;
+        self.query.vectors.push(VectorClause { field, kind, packed, alias: None, ef_runtime: None });
         Ok(self.query.vectors.len() - 1)
     }
 
@@ -183,18 +199,22 @@ impl Parser<'_> {
             let value = self.value()?;
             self.vector_option(clause, &name, value)?;
         }
-        self.attributes(Some(clause))?.map_or(Ok(()), |_| unsupported("for KNN, the attribute", b"WEIGHT"))
+        self.attributes(Some(clause))?.weight.map_or(Ok(()), |_| unsupported("for KNN, the attribute", b"WEIGHT"))
     }
 
     pub fn vector_option(&mut self, clause: usize, name: &str, value: &[u8]) -> Result<()> {
-        // The other options tune an approximate search, and cannot improve an exact one.
         let is_valid = match name {
             "AS" | "YIELD_DISTANCE_AS" => {
                 self.query.vectors[clause].alias = Some(Bytes::copy_from_slice(value));
                 true
             }
-            "EF_RUNTIME" | "BATCH_SIZE" => parse_count(value).is_some(),
-            "EPSILON" => parse_weight(value).is_some(),
+            "EF_RUNTIME" => {
+                self.query.vectors[clause].ef_runtime = parse_count(value);
+                self.query.vectors[clause].ef_runtime.is_some()
+            }
+            // These tune parts of Redis's search that this one does not have.
+            "BATCH_SIZE" => parse_count(value).is_some(),
+            "EPSILON" | "SHARD_K_RATIO" => parse_weight(value).is_some(),
             "HYBRID_POLICY" => matches!(&*keyword(value), "BATCHES" | "ADHOC_BF"),
             _ => return unsupported("the vector option", name.as_bytes()),
         };

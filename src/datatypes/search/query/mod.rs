@@ -1,5 +1,6 @@
 //! A parsed query. Its fields are positions in the schema, and its parameters have been replaced by their values.
 
+mod attributes;
 mod conditions;
 mod parser;
 pub mod scanner;
@@ -30,6 +31,8 @@ pub enum Node {
     /// Only adds to the score.
     Optional(Box<Node>),
     Weighted(Box<Node>, f64),
+    /// An intersection whose words must be close to each other.
+    Close(Box<Node>, Proximity),
     /// One of [`Query::terms`], or a phrase of several.
     Words(std::ops::Range<usize>),
     /// The first list has the whole tags, in order.
@@ -37,6 +40,7 @@ pub enum Node {
     Range(usize, RangeInclusive<f64>),
     Circle(usize, Circle),
     Missing(usize),
+    Present(usize),
     /// One of [`Query::vectors`], and a radius.
     Near(usize, f64),
 }
@@ -49,6 +53,16 @@ impl Node {
 pub struct Term {
     pub pattern: Pattern,
     pub fields: Rc<[usize]>,
+    pub is_negated: bool,
+    /// Those that a matching word covers: two for a pair of Chinese characters, and otherwise one.
+    pub positions: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub struct Proximity {
+    /// The number of other words that may be in between.
+    pub slop: Option<usize>,
+    pub is_ordered: bool,
 }
 
 pub struct VectorClause<'a> {
@@ -57,4 +71,5 @@ pub struct VectorClause<'a> {
     pub packed: Vec<u8>,
     /// The name of the distance in the results.
     pub alias: Option<Bytes>,
+    pub ef_runtime: Option<usize>,
 }

@@ -2,19 +2,17 @@
 //!
 //! In dialect 1, adjacent words form one operand, `|` binds more tightly than a space, and `'` is no quote.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use kv_core::allowance;
 
-use super::scanner::Scanner;
+use super::scanner::{Scanner, unescape, unescape_parameter};
 use super::{Node, Query, Term};
-use crate::arguments::{keyword, parse_weight};
 use crate::request::Request;
 use crate::schema::{FieldType, Flag, Schema};
-use crate::text::{EMPTY_WORD, NATURAL_WORD_BYTES_MAX, Pattern, PatternKind, lowercase, starts_with_word};
-use crate::{Result, invalid, quote, unsupported};
+use crate::text::{EMPTY_WORD, NATURAL_WORD_BYTES_MAX, Pattern, PatternKind, chinese, lowercase, starts_with_word};
+use crate::{Result, invalid, quote};
 
 /// Every node counts, except a union or an intersection of several others. There are fewer of those.
 const CONDITIONS_MAX: usize = 32_768;
@@ -23,14 +21,18 @@ const OPERAND_COST: usize = 32;
 /// Each use of a parameter counts.
 const PARAMETER_BYTES_MAX: usize = 4 << 20;
 const FUZZY_DISTANCE_MAX: usize = 3;
+const WILDCARD_BYTES_MAX: usize = 256;
 
 pub(super) struct Parser<'a> {
     pub input: Scanner<'a>,
     pub schema: &'a Schema,
     pub query: Query<'a>,
-    request: &'a Request,
+    pub request: &'a Request,
     /// The text fields that a word is looked for in.
     scope: Rc<[usize]>,
+    /// Whether the query has named them, rather than `INFIELDS`.
+    is_in_field: bool,
+    is_negated: bool,
     parameter_bytes: usize,
     conditions: usize,
 }
@@ -55,6 +57,8 @@ pub fn parse<'a>(request: &'a Request, schema: &'a Schema) -> Result<Query<'a>> 
         query,
         request,
         scope,
+        is_in_field: false,
+        is_negated: false,
         parameter_bytes: 0,
         conditions: 0,
     };
@@ -65,7 +69,7 @@ pub fn parse<'a>(request: &'a Request, schema: &'a Schema) -> Result<Query<'a>> 
     if parser.peek().is_some() {
         return parser.input.expected("the end of the query");
     }
-    let mut all = vec![root.unwrap_or(Node::NOTHING)];
+    let mut all = vec![root.unwrap_or(Node::NOTHING).with_default_proximity(request.proximity)];
     for filter in &request.filters {
         parser.count_condition()?;
         let operands = Vec::from_iter(filter[1..].iter().map(|word| word.to_vec()));
@@ -157,7 +161,10 @@ impl<'a> Parser<'a> {
         self.peek();
         let mut node = if self.input.eat("-") {
             self.count_condition()?;
-            self.unary()?.map(|node| Node::Not(node.into()))
+            self.is_negated = !self.is_negated;
+            let node = self.unary()?;
+            self.is_negated = !self.is_negated;
+            node.map(|node| Node::Not(node.into()))
         } else if self.input.eat("~") {
             self.count_condition()?;
             self.unary()?.map(|node| Node::Optional(node.into()))
@@ -170,34 +177,9 @@ impl<'a> Parser<'a> {
         } else {
             self.text()?
         };
-        let vector = if let Some(Node::Near(clause, _)) = node { Some(clause) } else { None };
-        if let Some(weight) = self.attributes(vector)? {
-            self.count_condition()?;
-            node = node.map(|node| Node::Weighted(node.into(), weight));
-        }
+        node = self.apply_attributes(node)?;
         self.input.depth -= 1;
         Ok(node)
-    }
-
-    /// Returns the weight. The other attributes belong to a `vector` clause.
-    pub fn attributes(&mut self, vector: Option<usize>) -> Result<Option<f64>> {
-        let mut weight = None;
-        let has_attributes = self.input.eat_pair("=>", "{");
-        while has_attributes && !self.input.eat("}") {
-            self.input.require("$")?;
-            let name = keyword(&self.input.word()?);
-            self.input.require(":")?;
-            let value = self.value()?;
-            match (&*name, vector) {
-                ("WEIGHT", _) => {
-                    weight = Some(parse_weight(value).map_or_else(|| self.input.expected("a weight"), Ok)?)
-                }
-                (_, Some(clause)) => self.vector_option(clause, &name, value)?,
-                _ => return unsupported("the attribute", name.as_bytes()),
-            }
-            self.input.eat(";");
-        }
-        Ok(weight)
     }
 
     fn field_condition(&mut self) -> Result<Option<Node>> {
@@ -215,6 +197,7 @@ impl<'a> Parser<'a> {
         fields.iter().try_for_each(|field| self.require_type(*field, "TEXT"))?;
         fields.retain(|field| self.scope.contains(field));
         let outer = std::mem::replace(&mut self.scope, fields.into());
+        let was_in_field = std::mem::replace(&mut self.is_in_field, true);
         let mut nodes = Vec::from_iter(self.unary()?);
         while self.request.dialect == 1
             && self.input.rest.strip_prefix(b"|").is_some_and(|rest| starts_with_word(rest.trim_ascii_start()))
@@ -223,6 +206,7 @@ impl<'a> Parser<'a> {
             nodes.extend(self.unary()?);
         }
         self.scope = outer;
+        self.is_in_field = was_in_field;
         Ok(combine(nodes, Node::Or))
     }
 
@@ -231,10 +215,21 @@ impl<'a> Parser<'a> {
             self.count_condition()?;
             return self.missing().map(Some);
         }
-        if self.request.dialect > 1 && self.input.rest.starts_with(b"w'") {
-            return unsupported("the wildcard syntax", b"w'...'");
+        if self.request.dialect > 1
+            && let Some(text) = self.wildcard()?
+        {
+            return self.add_word(Pattern { text: lowercase(text), kind: PatternKind::Wildcard });
         }
-        if let Some(text) = self.input.quoted() {
+        let mut ahead = self.input;
+        let has_leading = ahead.eat_adjacent("*");
+        if matches!(ahead.rest, [b'"' | b'\'', ..])
+            && let Some(text) = ahead.quoted()
+        {
+            self.input = ahead;
+            let has_trailing = self.input.eat_adjacent("*");
+            if has_leading || has_trailing {
+                return self.add_word(Pattern::with_stars(lowercase(&unescape(text)), has_leading, has_trailing));
+            }
             return self.phrase(text);
         }
         let mut nodes = Vec::from_iter(self.term()?);
@@ -256,8 +251,8 @@ impl<'a> Parser<'a> {
             return self.add_term(Pattern { text: EMPTY_WORD.into(), kind: PatternKind::Exact });
         }
         let first = self.query.terms.len();
-        for text in self.schema.analyzer.words(text) {
-            self.add_term(Pattern { text, kind: PatternKind::Exact })?;
+        for pattern in self.schema.analyzer.phrase(text) {
+            self.add_term(pattern)?;
         }
         Ok((self.query.terms.len() > first).then_some(Node::Words(first..self.query.terms.len())))
     }
@@ -268,12 +263,12 @@ impl<'a> Parser<'a> {
         let has_leading = distance == 0 && self.input.eat_adjacent("*");
         let word = match self.parameter()? {
             Some([]) if distance == 0 && !has_leading => return self.phrase(b""),
-            Some(value) => Cow::from(value),
+            Some(value) => unescape_parameter(value),
             None if has_leading && !starts_with_word(self.input.rest) => {
                 self.input.eat_adjacent("*");
-                return self.count_condition().map(|()| Some(Node::EVERYTHING));
+                return self.any_value().map(Some);
             }
-            None => self.input.word()?.into(),
+            None => self.input.word()?,
         };
         let has_trailing = distance == 0 && self.input.eat_adjacent("*");
         let mut pattern = Pattern::with_stars(lowercase(&word), has_leading, has_trailing);
@@ -291,13 +286,62 @@ impl<'a> Parser<'a> {
                 pattern.kind = PatternKind::Stem(self.schema.analyzer.stem(&pattern.text));
             }
         }
-        self.add_term(pattern)
+        self.add_word(pattern)
+    }
+
+    /// A star by itself.
+    fn any_value(&mut self) -> Result<Node> {
+        self.count_condition()?;
+        if !self.is_in_field {
+            return Ok(Node::EVERYTHING);
+        }
+        for _ in 1..self.scope.len() {
+            self.count_condition()?;
+        }
+        Ok(Node::Or(self.scope.iter().copied().map(Node::Present).collect()))
+    }
+
+    /// The pattern of a `w'…'` that follows, with its backslashes.
+    pub fn wildcard(&mut self) -> Result<Option<&'a [u8]>> {
+        if !self.input.rest.starts_with(b"w'") {
+            return Ok(None);
+        }
+        self.input.eat_adjacent("w");
+        let Some(mut text) = self.input.quoted() else { return self.input.expected("a closing `'`") };
+        let mut inner = Scanner::new(text);
+        if text.starts_with(b"$") {
+            std::mem::swap(&mut self.input, &mut inner);
+            text = self.parameter()?.unwrap_or_default();
+            std::mem::swap(&mut self.input, &mut inner);
+            if !inner.rest.is_empty() {
+                return self.input.expected("only a parameter between the quotes before this");
+            }
+        }
+        if text.len() > WILDCARD_BYTES_MAX {
+            return invalid(format!("a wildcard pattern is limited to {WILDCARD_BYTES_MAX} bytes"));
+        }
+        Ok(Some(text))
+    }
+
+    fn add_word(&mut self, pattern: Pattern) -> Result<Option<Node>> {
+        if !self.schema.analyzer.is_chinese() || !chinese::needs_splitting(&pattern.text) {
+            return self.add_term(pattern);
+        }
+        match pattern.kind {
+            PatternKind::Fuzzy(_) | PatternKind::Wildcard => {
+                invalid("fuzzy and wildcard patterns do not support Chinese text; any part of it matches by itself")
+            }
+            // A phrase of Chinese words matches any part of a text, so it also serves for prefixes and suffixes.
+            _ => self.phrase(&pattern.text),
+        }
     }
 
     fn add_term(&mut self, pattern: Pattern) -> Result<Option<Node>> {
         self.count_condition()?;
         let position = self.query.terms.len();
-        self.query.terms.push(Term { pattern, fields: self.scope.clone() });
+        let is_pair = self.schema.analyzer.is_chinese() && chinese::is_pair(&pattern.text);
+        let positions = 1 + usize::from(is_pair);
+        self.query.terms.push(Term { pattern, fields: self.scope.clone(), is_negated: self.is_negated, positions });
         Ok(Some(Node::Words(position..position + 1)))
     }
 }

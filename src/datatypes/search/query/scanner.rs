@@ -81,11 +81,20 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// A backslash before a letter or digit stands for itself.
-pub fn unescape(mut text: &[u8]) -> Vec<u8> {
+/// A backslash before an ASCII letter or digit stands for itself.
+pub fn unescape(text: &[u8]) -> Vec<u8> {
+    remove_backslashes(text, |next| !next.is_ascii_alphanumeric())
+}
+
+/// A parameter is often a value that was not escaped at all, so it loses only the backslashes that Redis removes.
+pub fn unescape_parameter(text: &[u8]) -> Vec<u8> {
+    remove_backslashes(text, |next| next.is_ascii_punctuation() || next.is_ascii_whitespace())
+}
+
+fn remove_backslashes(mut text: &[u8], is_escapable: fn(u8) -> bool) -> Vec<u8> {
     let mut plain = Vec::with_capacity(text.len());
     while !text.is_empty() {
-        let at = usize::from(matches!(text, [b'\\', next, ..] if !next.is_ascii_alphanumeric()));
+        let at = usize::from(matches!(text, [b'\\', next, ..] if is_escapable(*next)));
         plain.push(text[at]);
         text = &text[at + 1..];
     }

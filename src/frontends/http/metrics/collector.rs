@@ -152,6 +152,33 @@ impl Snapshot {
         for (bucket, count) in &self.non_atomic {
             family.encode_family(&[("bucket", escape(bucket))])?.encode_counter::<NoLabelSet, _, u64>(count, None)?;
         }
+        self.encode_search(encoder)
+    }
+
+    fn encode_search(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let usage = &self.search;
+        for (name, help, count) in [
+            ("kv_searches", "Queries of an index that this node has run, once for each shard.", usage.searches),
+            (
+                "kv_long_searches",
+                "Queries of an index that were long enough to run on a snapshot.",
+                usage.long_searches,
+            ),
+            (
+                "kv_searches_at_limit",
+                "Queries of an index that exceeded their time or memory.",
+                usage.searches_at_limit,
+            ),
+        ] {
+            let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            metric.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
+        }
+        for (name, help, value) in [
+            ("kv_index_tasks", "Pending builds, updates and splits in this node's search indexes.", usage.index_tasks),
+            ("kv_vector_cache_bytes", "Memory of the cached vectors, codes and centroids.", usage.vector_cache_bytes),
+        ] {
+            encode_gauge(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?, value as f64)?;
+        }
         Ok(())
     }
 

@@ -10,6 +10,7 @@ use kv_diagnostics::zones::has_zones;
 use kv_node::NodeHandle;
 use kv_node::clients::access::Caller;
 use kv_node::clients::lister::keyspace::{self, Keyspace};
+use kv_node::groups::SearchUsage;
 use kv_node::stats::Stats;
 use kv_wire::group::GroupReport;
 use kv_wire::report::{ClusterReport, HintsReport, Inspect, Inspection, StatusReport};
@@ -44,6 +45,7 @@ pub struct Snapshot {
     pub zones: Vec<ZoneLink>,
     pub cross_slot: BTreeMap<String, u64>,
     pub non_atomic: BTreeMap<Bytes, u64>,
+    pub search: SearchUsage,
 }
 
 impl Snapshot {
@@ -91,6 +93,7 @@ impl Snapshot {
                     zones,
                     cross_slot: node.redis.groups.get().map(|groups| groups.cross_slot_counts()).unwrap_or_default(),
                     non_atomic: node.redis.non_atomic.counts(),
+                    search: node.redis.groups.get().map(|groups| groups.search_usage()).unwrap_or_default(),
                 })
             }
             _ => Err(HttpError::stopping()),

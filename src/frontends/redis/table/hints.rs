@@ -8,8 +8,7 @@ const HINTS: &[(&str, &str)] = &[
     ("RENAME the new keys into place in one MULTI, or let the clients SELECT the other database", "swapdb"),
     ("use DUMP and RESTORE, or kv-cli export --format rdb", "migrate"),
     ("of the probabilistic types, KV has only Bloom filters and HyperLogLogs", "cf.* cms.* topk.* tdigest.*"),
-    ("create another index, and move an alias to it with FT.ALIASUPDATE", "ft.alter"),
-    ("of the search commands, KV has FT.CREATE, SEARCH, AGGREGATE, CURSOR, INFO, _LIST, DROPINDEX and ALIAS*", "ft.*"),
+    ("KV has FT.CREATE, ALTER, SEARCH, AGGREGATE, HYBRID, TAGVALS, CURSOR, INFO, _LIST, DROPINDEX and ALIAS*", "ft.*"),
     ("edit the configuration file instead", "config|rewrite"),
 ];
 

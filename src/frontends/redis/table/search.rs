@@ -8,10 +8,15 @@ use crate::commands::search::{cursors, definitions, queries};
 
 const NOTE: &str = "Needs a transactional bucket.";
 const CREATE: &str = "index [ON HASH | JSON] [PREFIX n prefix ...] [option ...] SCHEMA field [AS name] type ...";
+const ALTER: &str = "index SCHEMA ADD field [AS name] type ...";
+const HYBRID: &str = "index SEARCH query VSIM @field $vector [KNN n K k] [FILTER query] [COMBINE ...] [step ...]";
 const SEARCH: &str = "index query [RETURN n field ...] [SORTBY field [DESC]] [LIMIT offset count] [option ...]";
 
 pub const COMMANDS: &[Command] = &[
     change("ft.create", -5, Update(Adds), CREATE, Gather::Task),
+    Command::new("ft.alter", -6, Update(Adds), ALTER, Task(definitions::alter))
+        .all_keys(definitions::alter_in_shard, Gather::Task)
+        .note(NOTE),
     change("ft.dropindex", -2, Update(AddsNothing), "index [DD]", Gather::Steps),
     change("ft.aliasadd", 3, Update(AddsNothing), "alias index", Gather::Task),
     change("ft.aliasupdate", 3, Update(AddsNothing), "alias index", Gather::Task),
@@ -20,6 +25,8 @@ pub const COMMANDS: &[Command] = &[
     query("ft.info", 2, "index", Gather::Task),
     query("ft.search", -3, SEARCH, Gather::Task),
     query("ft.aggregate", -3, "index query [LOAD n field ...] [step ...] [option ...]", Gather::Steps),
+    query("ft.hybrid", -7, HYBRID, Gather::Steps),
+    query("ft.tagvals", 3, "index field", Gather::Task),
     Command::new("ft.cursor", -2, Login, "", Container(CURSOR)),
 ];
 

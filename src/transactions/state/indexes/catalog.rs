@@ -7,7 +7,7 @@ use kv_core::access::{Grants, Need, Right};
 use kv_core::collection::{self, PageError, PageResult};
 use kv_core::sync::lock;
 use kv_core::{allowance, msgpack};
-use kv_search::{Entries, Schema, Statistics, VectorCache};
+use kv_search::{Entries, Schema, Statistics, Target, VectorCache};
 use kv_wire::index::{IndexChange, IndexDefinition};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -20,6 +20,8 @@ pub const UNKNOWN_INDEX: &str = "Unknown Index name";
 const EXISTS: &str = "Index already exists";
 
 const NEEDS_UPGRADE: &str = "indexes are unavailable until every node has been upgraded to release 0.1.6";
+const NEEDS_VERSION_9: &str = "an index's FILTER, LANGUAGE chinese and PARTITION_SIZE are unavailable until every node \
+                               has been upgraded to release 0.1.7";
 
 const INDEXES_MAX: usize = 1000;
 const NAME_BYTES_MAX: usize = 1024;
@@ -65,6 +67,9 @@ pub(super) struct StoredIndex {
     definition: IndexDefinition,
     /// Whether any key has ever been too large for entries.
     pub has_oversized: bool,
+    /// Whether its `HNSW` fields have partitions. Release 0.1.6 can neither decode this nor keep them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_partitions: bool,
 }
 
 pub struct Index {
@@ -77,6 +82,10 @@ pub struct Index {
 impl Index {
     pub fn definition(&self) -> &IndexDefinition {
         &self.stored.definition
+    }
+
+    pub(super) fn target<'a>(&'a self, cache: &'a SearchCache) -> Target<'a> {
+        Target { index: self.stored.id, schema: &self.schema, vectors: &cache.vectors }
     }
 
     pub(super) fn has_type_of(&self, record: &StoredRecord) -> bool {
@@ -97,7 +106,11 @@ impl Catalog {
         let parse = |stored: StoredIndex| {
             let IndexDefinition { name, arguments, .. } = &stored.definition;
             let fingerprint = xxh3_64(&msgpack::encode(&(name, arguments)));
-            Some(Arc::new(Index { schema: Schema::parse(arguments).ok()?, fingerprint, stored }))
+            let mut schema = Schema::parse(arguments).ok()?;
+            if stored.has_partitions {
+                schema.enable_partitions();
+            }
+            Some(Arc::new(Index { schema, fingerprint, stored }))
         };
         Some(Catalog { hash, revision, indexes: list.into_iter().map(parse).collect::<Option<_>>()? })
     }
@@ -177,6 +190,9 @@ impl Transaction {
         let find = |list: &[IndexDefinition], name| list.iter().position(|own| own.names().any(|own| own == name));
         let authorize = |definition: &IndexDefinition| {
             let schema = Schema::parse(&definition.arguments).map_err(|error| format!("ERR {error}"))?;
+            if schema.needs_version_9() && !self.input.allows_version_9 {
+                return Err(format!("ERR {NEEDS_VERSION_9}; nothing was changed"));
+            }
             self.authorize_index(&schema, grants)
         };
         let remove_alias = |list: &mut [IndexDefinition], alias: &String| {
@@ -258,7 +274,9 @@ impl Transaction {
                 continue;
             }
             self.header.version += 1;
-            indexes.push(StoredIndex { id: self.header.version, definition, has_oversized: false });
+            let has_partitions = self.input.allows_version_9
+                && Schema::parse(&definition.arguments).is_ok_and(|mut schema| schema.enable_partitions());
+            indexes.push(StoredIndex { id: self.header.version, definition, has_oversized: false, has_partitions });
             if self.header.totals.keys > 0 {
                 self.replace_entry(&task_key(self.header.version, BUILD, b""), None, Some(b""))?;
             }

@@ -5,10 +5,10 @@ use std::cell::OnceCell;
 use bytes::Bytes;
 use kv_core::allowance;
 use kv_core::collection::PageResult;
-use kv_search::{Document, Entries, Extractor};
+use kv_search::{Changes, Document, Entries, Extractor};
 
 use super::catalog::Index;
-use super::stored::{BUILD, OVERSIZED, UPDATE, entry_key, task_key};
+use super::stored::{BUILD, OVERSIZED, PARTITION, UPDATE, entry_key, task_key};
 use crate::state::{Abort, StoredRecord, Transaction, keys};
 
 impl Transaction {
@@ -72,7 +72,7 @@ impl Transaction {
         let id = index.stored.id;
         let record = record.filter(|record| index.has_type_of(record));
         let extract = |record| extractor.extract(&index.schema, name, &self.content_of(record)?);
-        let mut document = record.map(extract).transpose()?;
+        let mut document = record.map(extract).transpose()?.flatten();
         let exceeds_limit = |document: &Document| !document.fits(&index.schema, self.entry_bytes_max());
         let is_oversized = document.take_if(|result| result.as_ref().is_ok_and(exceeds_limit)).is_some();
         if is_oversized && !index.stored.has_oversized {
@@ -81,9 +81,18 @@ impl Transaction {
         if is_oversized || index.stored.has_oversized && may_have_entries {
             self.set_entry(&entry_key(id, &[OVERSIZED, name].concat()), is_oversized.then_some(b""))?;
         }
-        for change in kv_search::update(&mut self.entries(id), &index.schema, name, may_have_entries, document)? {
+        let cache = self.layers.lock().search.clone();
+        let changes = kv_search::update(&mut self.entries(id), index.target(&cache), name, may_have_entries, document)?;
+        self.apply_changes(id, changes)
+    }
+
+    pub(super) fn apply_changes(&mut self, id: u64, changes: Changes) -> Result<(), Abort> {
+        for change in changes.entries {
             self.header.totals.bytes = self.header.totals.bytes.saturating_add_signed(change.growth());
             self.replace_entry(&entry_key(id, &change.key), change.old.as_deref(), change.new.as_deref())?;
+        }
+        for task in changes.tasks {
+            self.set_entry(&task_key(id, PARTITION, &task), Some(b""))?;
         }
         Ok(())
     }

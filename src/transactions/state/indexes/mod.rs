@@ -2,7 +2,8 @@
 //! `kv_search` decides what their entries are.
 //!
 //! The `catalog` lists the indexes. A write updates their entries (`maintenance`), and background `tasks` build and
-//! delete them. Some keys are not reflected in the entries, so a search reads them itself (`reader`):
+//! delete them, and split the partitions of vectors. Some keys are not reflected in the entries, so a search reads them
+//! itself (`reader`):
 //!
 //! - those that a build has not reached,
 //! - those whose update a large transaction or a slow cleanup has left to a task,

@@ -1,9 +1,11 @@
 //! Runs searches on a transaction's state.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use kv_core::allowance;
 use kv_core::collection::{Collection, PageResult};
-use kv_search::{Entries, Error, Matches, Page, Request, Scope, Source, Statistics};
+use kv_search::{Entries, Error, Found, Page, Phase, Request, Scope, Source, Statistics};
 use kv_wire::index::IndexUsage;
 use serde::{Deserialize, Serialize};
 
@@ -36,8 +38,8 @@ impl Transaction {
         index: &Index,
         request: &Request,
         readable: Option<&[Bytes]>,
-        is_partial: bool,
-    ) -> Result<Result<Matches, String>, Abort> {
+        phase: &Phase,
+    ) -> Result<Result<Found, String>, Abort> {
         // A search reads the documents that the tasks have not reached, and would abort the node as they did.
         if self.is_paused(index.stored.id) {
             return Ok(Err(
@@ -45,6 +47,7 @@ impl Transaction {
             ));
         }
         let layers = self.layers.lock();
+        let is_long = layers.is_pinned;
         let may_defer = matches!(self.slot_use, SlotUse::Unrestricted) && !layers.is_pinned;
         let short_cost = if layers.is_slow() { SHORT_DISK_SEARCH_COST } else { SHORT_SEARCH_COST };
         let cost_max = if may_defer { short_cost } else { usize::MAX };
@@ -57,7 +60,7 @@ impl Transaction {
             index: index.stored.id,
             schema: &index.schema,
             readable,
-            is_partial,
+            phase,
             bytes_max: self.settings.bytes_max / 2,
             vectors: &cache.vectors,
         };
@@ -66,6 +69,13 @@ impl Transaction {
         let mut result = kv_search::search(request, scope, &mut source);
         if limit.is_exceeded() {
             result = Err(if may_defer { Error::Interrupted } else { Error::TimedOut(time_max.as_millis() as u64) });
+        }
+        if !matches!(result, Err(Error::Interrupted | Error::Page(_))) {
+            let counters = &self.settings.counters;
+            counters.searches.fetch_add(1, Ordering::Relaxed);
+            counters.long_searches.fetch_add(is_long.into(), Ordering::Relaxed);
+            let is_at_limit = matches!(result, Err(Error::TimedOut(_) | Error::TooLarge(_)));
+            counters.searches_at_limit.fetch_add(is_at_limit.into(), Ordering::Relaxed);
         }
         match result {
             Err(Error::Interrupted) => Err(Abort::Deferred),
@@ -190,6 +200,11 @@ impl Source for IndexSource<'_> {
         let keys = self.transaction.keys_after(self.index, after)?;
         self.unbuilt_after = keys.next;
         Ok(Some(keys.records.into_iter().map(|(name, _)| name).collect()))
+    }
+
+    fn rewind(&mut self) -> PageResult<()> {
+        *self = IndexSource { spent: self.spent, ..IndexSource::new(self.transaction, self.index, self.cost_max)? };
+        Ok(())
     }
 
     fn spend(&mut self, units: usize) -> kv_search::Result<()> {

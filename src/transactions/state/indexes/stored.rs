@@ -8,6 +8,7 @@
 //! | `t`, index, `b` | the last record that a build has read |
 //! | `t`, index, `d` | the last entry of a dropped index that has been deleted |
 //! | `t`, index, `u`, name | nothing: the key's entries must be updated |
+//! | `t`, index, `p`, a task of `kv_search` | nothing: a partition of vectors needs a step |
 
 use bytes::{Buf, Bytes};
 use kv_core::collection::{Collection, PageError, PageResult};
@@ -22,6 +23,7 @@ pub const OVERSIZED: &[u8] = b"o";
 pub const BUILD: u8 = b'b';
 pub const DROP: u8 = b'd';
 pub const UPDATE: u8 = b'u';
+pub const PARTITION: u8 = b'p';
 
 pub fn entry_key(index: u64, key: &[u8]) -> Vec<u8> {
     [b"e", &index.to_be_bytes()[..], key].concat()

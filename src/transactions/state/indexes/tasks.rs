@@ -10,7 +10,7 @@ use kv_search::{Document, Entries, Extractor};
 use serde::{Deserialize, Serialize};
 
 use super::catalog::Index;
-use super::stored::{BUILD, DROP, TASKS, entry_key, task_key};
+use super::stored::{BUILD, DROP, PARTITION, TASKS, entry_key, task_key};
 use crate::state::{Abort, StoredRecord, Transaction, keys};
 
 const ENTRIES_PER_STEP: usize = 64;
@@ -73,6 +73,7 @@ impl Transaction {
             _ if self.input.is_disk_full || self.is_paused(id) => return Ok(task_key(id, u8::MAX, b"").into()),
             (BUILD, _) if self.lacks_room() => return Ok(key),
             (BUILD, Some(index)) => self.build(&index, &progress)?,
+            (PARTITION, Some(index)) => self.maintain_partition(&index, &name)?,
             (_, Some(index)) => match self.read_record(&name)?.filter(|record| index.has_type_of(record)) {
                 // The outdated entries may be what fills the bucket. The task stays, so searches read the key itself.
                 Some(_) if self.lacks_room() => return self.reindex(&index, &name, true, None).map(|()| key),
@@ -105,6 +106,15 @@ impl Transaction {
         Ok(end)
     }
 
+    /// It also runs in a full bucket, because it adds only two centroids for a whole partition of vectors.
+    fn maintain_partition(&mut self, index: &Index, task: &Bytes) -> Result<Option<Bytes>, Abort> {
+        let cache = self.layers.lock().search.clone();
+        let changes = kv_search::run_task(&mut self.entries(index.stored.id), index.target(&cache), task)?;
+        let continues = changes.tasks.contains(task);
+        self.apply_changes(index.stored.id, changes)?;
+        Ok(continues.then(Bytes::new))
+    }
+
     fn build(&mut self, index: &Index, after: &[u8]) -> Result<Option<Bytes>, Abort> {
         self.for_some_keys(index, after, |transaction, name, record| {
             transaction.reindex(index, name, false, Some(record))
@@ -131,7 +141,7 @@ impl Transaction {
         self.encode_all()?;
         self.for_some_keys(index, after, |transaction, name, record| {
             let Some(content) = transaction.live_content(record)? else { return Ok(()) };
-            if Document::extract(&index.schema, name, &content)?.is_ok() {
+            if Document::extract(&index.schema, name, &content)?.is_some_and(|document| document.is_ok()) {
                 transaction.set(name, None)?;
                 transaction.notify(b'g', "del", name)?;
             }

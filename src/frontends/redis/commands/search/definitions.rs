@@ -1,4 +1,4 @@
-//! Creates, lists and drops indexes and their aliases.
+//! Creates, alters, lists and drops indexes and their aliases.
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
@@ -6,17 +6,19 @@ use kv_core::access::Need;
 use kv_core::request::Kind;
 use kv_core::shard::Shard;
 use kv_resp::Reply;
+use kv_search::Schema;
 use kv_transactions::indexes;
 use kv_transactions::state::indexes::{Index, UNKNOWN_INDEX};
 use kv_wire::index::{IndexChange, IndexDefinition};
 
 use super::parts::{self, Part, coded};
+use super::queries::{no_index, require_version_9};
 use crate::arguments::Arguments;
 use crate::commands::atomic::Database;
 use crate::commands::{Scope, Task};
 use crate::error::{CommandError, CommandResult, needs_one_order};
 use crate::session::Session;
-use crate::store::group::{StepKind, put_words};
+use crate::store::group::{StepKind, decode_reply, put_words};
 use crate::store::{Client, denials, unexpected_answer};
 
 /// Also returns the name of the index whose documents must be deleted first.
@@ -125,6 +127,39 @@ pub fn change_in_shard(arguments: &mut Arguments, database: &mut Database) -> Co
     while let Some((index, after)) = emptied.as_ref().zip(next) {
         next = database.access(|transaction| transaction.delete_documents(index, &after))?;
     }
+    Ok(Reply::OK)
+}
+
+/// The first shard reads and replaces the definition in one step, so that no concurrent change is lost.
+pub fn alter(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
+    let client = session.client.clone();
+    client.caller.may(Need::Listing(&client.bucket, b""))?;
+    let words = [&[arguments.command().into()], arguments.rest()].concat();
+    let first = parts::first_shard(&client).ok_or_else(|| no_index("ft.alter", &words[1]))?;
+    require_version_9(&client, "ft.alter")?;
+    let mut step = BytesMut::new();
+    put_words(&mut step, StepKind::Command, session.protocol, &words);
+    Ok(Task::new(Scope::AllKeys, async move {
+        let mut reply = client.submit(first, step, Kind::Write, None).await?.replies.next().unwrap_or_default();
+        if let Reply::Error(message) = decode_reply(&mut reply).ok_or_else(unexpected_answer)? {
+            return Err(CommandError::Coded(message));
+        }
+        indexes::complete_change(&parts::groups(&client)?).await?;
+        Ok(Reply::OK)
+    }))
+}
+
+pub fn alter_in_shard(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
+    let name = arguments.bytes()?;
+    let index = parts::find(name, database)?.ok_or_else(|| no_index("ft.alter", name))?;
+    let grants = database.grants.clone();
+    // The errors of the new definition would reveal the fields.
+    database.transaction.authorize_index(&index.schema, grants.as_ref()).map_err(|reply| database.refuse(reply))?;
+    let mut definition = index.definition().clone();
+    definition.arguments = Schema::alter(&definition.arguments, arguments.rest())?;
+    database
+        .access(|transaction| transaction.change_indexes(IndexChange::Replace(definition.clone()), grants.as_ref()))?
+        .map_err(|reply| database.refuse(reply))?;
     Ok(Reply::OK)
 }
 

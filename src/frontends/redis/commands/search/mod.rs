@@ -8,6 +8,7 @@ pub mod definitions;
 mod parts;
 pub mod queries;
 mod replies;
+mod shards;
 
 use bytes::Bytes;
 use kv_core::msgpack;

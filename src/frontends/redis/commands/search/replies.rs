@@ -1,5 +1,7 @@
 //! The replies of the `FT.*` commands. Some clients read them by position.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kv_core::collection::Kind;
 use kv_resp::{Protocol, Reply};
@@ -16,9 +18,16 @@ pub fn for_protocol(protocol: Option<Protocol>, build: impl Fn(Protocol) -> Repl
     protocol.map_or_else(|| Reply::ByProtocol(build(Protocol::Resp2).into(), build(Protocol::Resp3).into()), &build)
 }
 
-pub fn rows(request: &Request, Matches { total, rows, .. }: &Matches, protocol: Protocol) -> Reply {
-    if request.is_aggregation() {
-        return aggregation(*total, rows, protocol);
+pub fn rows(command: &str, request: &Request, matches: &Matches, elapsed: Duration, protocol: Protocol) -> Reply {
+    let Matches { total, rows, .. } = matches;
+    match command {
+        "ft.aggregate" => return aggregation(*total, rows, protocol),
+        "ft.hybrid" => return hybrid(*total, rows, elapsed),
+        "ft.tagvals" => {
+            let tags = rows.iter().flat_map(|row| &row.fields).filter_map(|(_, tag)| tag.to_text());
+            return Reply::Set(tags.map(Reply::Bulk).collect());
+        }
+        _ => {}
     }
     results(*total, rows, protocol, &|row| {
         let mut parts = vec![("id", Reply::Bulk(row.name.clone()))];
@@ -30,6 +39,15 @@ pub fn rows(request: &Request, Matches { total, rows, .. }: &Matches, protocol: 
 
 pub fn aggregation(total: usize, rows: &[Row], protocol: Protocol) -> Reply {
     results(total, rows, protocol, &|row| vec![fields(row)])
+}
+
+fn hybrid(total: usize, rows: &[Row], elapsed: Duration) -> Reply {
+    Reply::map([
+        ("total_results", Reply::count(total)),
+        ("results", Reply::Array(rows.iter().map(|row| fields(row).1).collect())),
+        ("warnings", EMPTY),
+        ("execution_time", scores::reply(elapsed.as_micros() as f64 / 1000.0)),
+    ])
 }
 
 type Named = (&'static str, Reply);
@@ -78,6 +96,7 @@ pub fn info(definition: &IndexDefinition, schema: &Schema, description: &Descrip
         ("prefixes", strings(&schema.prefixes)),
         ("default_score", scores::reply(schema.score)),
     ];
+    scope.extend(schema.filter.iter().map(|filter| ("filter", Reply::Bulk(filter.text.clone()))));
     let language = schema.analyzer.language();
     scope.extend((language != "english").then(|| ("default_language", Reply::status(language))));
     let (key, reason) = failure.clone().unwrap_or(("N/A".into(), "N/A".into()));
@@ -142,6 +161,9 @@ fn attribute(field: &Field, protocol: Protocol) -> Reply {
             ]);
             entries
                 .extend(["M", "ef_construction"].into_iter().zip(vector.graph.into_iter().flatten().map(Reply::count)));
+            if vector.ef_runtime > 0 {
+                entries.push(("ef_runtime", Reply::count(vector.ef_runtime)));
+            }
         }
         FieldType::Numeric | FieldType::Geo => {}
     }

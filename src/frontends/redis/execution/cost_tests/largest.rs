@@ -42,7 +42,8 @@ const SCRIPT_ARGUMENTS_MAX: usize = 7000;
 const FIXTURE: &str = "SET text LARGE; PFADD sketch <%>; HSET hash large LARGE <% 1>; SADD set LARGE <%>;
     ZADD zset 0 LARGE <% %>; GEOADD geo <1.% 2.% %>; RPUSH list <%>; JSON.SET doc $ DOCUMENT;
     BF.RESERVE filter 0.0001 1 EXPANSION 2; BF.MADD filter <%>; XADD stream 1 f LARGE";
-const INDEX: &str = "FT.CREATE index PREFIX 1 row: SCHEMA t TAG n NUMERIC x TEXT";
+const INDEX: &str = "FT.CREATE index PREFIX 1 row: SCHEMA t TAG n NUMERIC x TEXT \
+                     v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
 
 const CALLS: &str = "MGET <text>; MSET <text %>; MSETNX <new% 1>; MSETEX N <text %>; EXISTS <text>; TOUCH <text>;
     DEL <set>; UNLINK <set>; BITFIELD text <INCRBY u8 %000 1>; BITFIELD_RO text <GET u8 %000>; BITOP XOR text <text>;
@@ -86,7 +87,10 @@ const SEARCHES: &str = "FT.SEARCH index '<*_>'; FT.SEARCH index '<-common_>' DIA
     FT.SEARCH index * LIMIT 0 9999 RETURN N <x>; FT.SEARCH index * <FILTER n 0 inf>;
     FT.SEARCH index '<$p_>' PARAMS 2 p common; FT.AGGREGATE index * LOAD N <f%>;
     FT.AGGREGATE index * <APPLY @n+1 AS n>; FT.AGGREGATE index * <FILTER @n>; FT.AGGREGATE index * <SORTBY 1 @x>;
-    FT.AGGREGATE index * GROUPBY 1 @t <REDUCE TOLIST 1 @x AS all>; FT.CREATE other PREFIX N <%> SCHEMA x TEXT";
+    FT.AGGREGATE index * GROUPBY 1 @t <REDUCE TOLIST 1 @x AS all>; FT.CREATE other PREFIX N <%> SCHEMA x TEXT;
+    FT.SEARCH index '<common_>' SLOP 0; FT.SEARCH index '<common|>a' LIMIT 0 9999 HIGHLIGHT SUMMARIZE;
+    FT.SEARCH index common INKEYS N <row:%>; FT.ALTER index SCHEMA ADD <f% TAG>;
+    FT.HYBRID index SEARCH common VSIM @v a COMBINE RRF 2 WINDOW 9999 <APPLY @n+1 AS n>";
 const SEARCH_ARGUMENTS: usize = 4080;
 
 /// The commands with many arguments that run like one of those above.
