@@ -1,8 +1,10 @@
 mod aggregations;
 
 use bytes::Bytes;
+use kv_core::allowance::TimeLimit;
 
 use crate::fuzz::{self, Sample};
+use crate::text::{Analyzer, Pattern, PatternKind};
 use crate::{FieldType, Matches, Request, Result, Schema, entries};
 
 fn words(text: &str) -> Vec<Bytes> {
@@ -188,6 +190,15 @@ fn many_long_words_do_not_count_as_expansions() {
     }
     sample.set(6, &format!("x={}needle", "z".repeat(300)));
     assert_eq!(names(search(&mut sample, "*eedl* | *ogs", "SORTBY n")), "06");
+}
+
+#[test]
+fn a_time_limit_stops_a_wildcard_within_one_word() {
+    let pattern = Pattern { text: format!("*{}b", "a".repeat(200)).into(), kind: PatternKind::Wildcard };
+    let word = format!("{}b", "a".repeat(10_000));
+    assert!(pattern.matches(word.as_bytes(), &Analyzer::default()));
+    let limit = TimeLimit::start(|| true);
+    assert!(!pattern.matches(word.as_bytes(), &Analyzer::default()) && limit.is_exceeded());
 }
 
 fn returned_text(sample: &mut Sample, query: &str, options: &str) -> String {

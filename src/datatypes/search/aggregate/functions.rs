@@ -16,6 +16,7 @@ use crate::{Result, invalid};
 
 const TEXT_BYTES_MAX: usize = 16 << 20;
 const PARTS_MAX: usize = 1 << 16;
+const SEPARATOR_BYTES_MAX: usize = 64;
 const TIME_FORMAT: &[u8] = b"%FT%TZ";
 const TIME_FORMAT_BYTES_MAX: usize = 256;
 /// The work units of converting a time.
@@ -140,7 +141,10 @@ fn split(cells: &[Cell]) -> Result<Cell> {
     };
     let separators = characters(1, ",");
     let stripped = characters(2, " ");
-    allowance::spend(text.len() * (1 + (separators.len() + stripped.len()) / 8) / 4)?;
+    if separators.len().max(stripped.len()) > SEPARATOR_BYTES_MAX {
+        return invalid(format!("the separators passed to `split` are limited to {SEPARATOR_BYTES_MAX} bytes"));
+    }
+    allowance::spend(text.len() / 2)?;
     let text = String::from_utf8_lossy(&text);
     let mut parts = vec![];
     for part in text.split(|character| separators.contains(character)) {

@@ -113,6 +113,7 @@ const STEPS: &str = r#"
     * GROUPBY 0 REDUCE COLLECT 3 FIELDS 1 * # `COLLECT` is unknown or not supported
     * GROUPBY 0 REDUCE QUANTILE 2 @price 2 # `REDUCE`: expected a quantile
     * GROUPBY 1 @brand SORTBY 1 @price # `price` is not among
+    * APPLY split(@raw,format('%s%s%s%s',timefmt(0),timefmt(0),timefmt(0),timefmt(0))) # to `split` are limited
     * APPLY matched_terms() AS t # `matched_terms` is unknown or not supported"#;
 
 #[test]

@@ -1,6 +1,8 @@
 //! The patterns of `w'…'`, in which `?` is any character, `*` is any number of them, and a backslash escapes.
 
-/// Takes at most the product of the two lengths in steps.
+use kv_core::allowance;
+
+/// Takes at most the product of the two lengths in steps. A time limit ends it early, and then fails the whole search.
 pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
     // What follows the last star, and the text that it was last tried on.
     let mut retry = None;
@@ -23,6 +25,9 @@ pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
             }
             _ => {
                 let Some((after_star, tried @ [_, ..])) = retry else { return false };
+                if allowance::spend_time(1 + (after_star.len() - pattern.len()) / 16).is_err() {
+                    return false;
+                }
                 pattern = after_star;
                 text = skip_character(tried);
                 retry = Some((pattern, text));
