@@ -11,8 +11,8 @@ use kv_transactions::indexes;
 use kv_transactions::state::indexes::{Index, UNKNOWN_INDEX};
 use kv_wire::index::{IndexChange, IndexDefinition};
 
-use super::parts::{self, Part, coded};
-use super::queries::{no_index, require_version_9};
+use super::parts::{self, Part, coded, no_index};
+use super::shards::require_version_9;
 use crate::arguments::Arguments;
 use crate::commands::atomic::Database;
 use crate::commands::{Scope, Task};

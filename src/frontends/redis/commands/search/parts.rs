@@ -15,7 +15,7 @@ use kv_wire::index::IndexDefinition;
 use serde::{Deserialize, Serialize};
 
 use crate::commands::atomic::Database;
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 use crate::store::group::{StepKind, decode_reply, put_words};
 use crate::store::{Client, unexpected_answer};
 
@@ -61,6 +61,15 @@ pub fn groups(client: &Client) -> CommandResult<Vec<Arc<Group>>> {
 
 pub fn coded(reply: String) -> CommandError {
     CommandError::Coded(reply.into())
+}
+
+/// Clients look for parts of these texts, which differ between versions of Redis and Valkey.
+pub fn no_index(command: &str, name: &[u8]) -> CommandError {
+    let name = quote(name, QUOTE_BYTES_MAX);
+    coded(match command {
+        "ft.info" | "ft.alter" | "ft.tagvals" => format!("Unknown index name. Index not found: {name}"),
+        _ => format!("{name}: no such index"),
+    })
 }
 
 pub fn find(name: &[u8], database: &mut Database) -> CommandResult<Option<Arc<Index>>> {

@@ -10,13 +10,13 @@ use kv_search::{Found, Phase, Request};
 use kv_transactions::state::indexes::{Description, Index};
 use kv_wire::index::{IndexDefinition, IndexUsage};
 
-use super::parts::{self, Part, coded};
+use super::parts::{self, Part, no_index};
 use super::shards::{self, Outcome, Query};
 use super::{cursors, replies};
 use crate::arguments::Arguments;
 use crate::commands::atomic::Database;
 use crate::commands::{Scope, Task};
-use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
+use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::store::{Client, unexpected_answer};
 
@@ -32,15 +32,6 @@ fn parse(command: &[u8], words: &[Bytes]) -> CommandResult<Request> {
         (b"ft.hybrid", _) => Request::hybrid(words)?,
         (b"ft.tagvals", [field]) => Request::tag_values(field)?,
         _ => return Err(CommandError::Syntax),
-    })
-}
-
-/// Clients look for parts of these texts, which differ between versions of Redis and Valkey.
-pub(super) fn no_index(command: &str, name: &[u8]) -> CommandError {
-    let name = quote(name, QUOTE_BYTES_MAX);
-    coded(match command {
-        INFO | "ft.alter" | "ft.tagvals" => format!("Unknown index name. Index not found: {name}"),
-        _ => format!("{name}: no such index"),
     })
 }
 
@@ -119,7 +110,7 @@ pub async fn run_in_all_shards(
         return describe_in_all_shards(&client, words).await;
     }
     if matches!(command, "ft.hybrid" | "ft.tagvals") {
-        require_version_9(&client, command)?;
+        shards::require_version_9(&client, command)?;
     }
     let request = Arc::new(parse(&words[0], &words[2..])?);
     let budget = client.channel.budget();
@@ -131,14 +122,6 @@ pub async fn run_in_all_shards(
     let elapsed = budget.elapsed();
     let cost = matches.bytes();
     Ok(client.workers().compute(cost, move || replies::rows(command, &request, &matches, elapsed, protocol)).await)
-}
-
-pub(super) fn require_version_9(client: &Client, command: &str) -> CommandResult<()> {
-    if shards::allows_phases(client) {
-        return Ok(());
-    }
-    let command = command.to_uppercase();
-    Err(CommandError::other(format!("{command} is unavailable until every node has been upgraded to release 0.1.7")))
 }
 
 async fn describe_in_all_shards(client: &Client, mut words: Vec<Bytes>) -> CommandResult {

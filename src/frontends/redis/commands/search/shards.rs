@@ -14,8 +14,7 @@ use kv_transactions::indexes;
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
-use super::parts::{self, Part, coded};
-use super::queries::no_index;
+use super::parts::{self, Part, coded, no_index};
 use crate::error::{CommandError, CommandResult};
 use crate::store::{Budget, Client, unexpected_answer};
 
@@ -25,8 +24,16 @@ const DEFERRED_ATTEMPTS: usize = 2;
 const BATCH_BYTES: usize = 2 << 20;
 
 /// Before that, an older node may lead a shard.
-pub fn allows_phases(client: &Client) -> bool {
+fn allows_phases(client: &Client) -> bool {
     client.node().redis.gate.allows(Feature::Version9)
+}
+
+pub fn require_version_9(client: &Client, command: &str) -> CommandResult<()> {
+    if allows_phases(client) {
+        return Ok(());
+    }
+    let command = command.to_uppercase();
+    Err(CommandError::other(format!("{command} is unavailable until every node has been upgraded to release 0.1.7")))
 }
 
 /// The same as in each shard.
