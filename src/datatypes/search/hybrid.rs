@@ -92,6 +92,7 @@ impl Request {
         while let Some(option) = arguments.option() {
             has_limit |= option == "LIMIT";
             match &*option {
+                // It only allows any order, and the fusion has already sorted the rows.
                 "NOSORT" => {}
                 "WITHCURSOR" | "ADDSCORES" => return unsupported("for FT.HYBRID, the option", option.as_bytes()),
                 _ => request.aggregation_option(&option, &mut arguments, &mut pipeline)?,
@@ -106,6 +107,7 @@ impl Request {
         }
         request.set_pipeline(pipeline);
 
+        // A shard cannot know which rows the fusion will keep, so both queries load their whole window.
         let text = Request { query: request.query.clone(), ..request.subquery(&aliases, fusion.window) };
         let vector = similarity.into_request(request.subquery(&aliases, fusion.window))?;
         request.hybrid = Some(Hybrid { text, vector, fusion, aliases }.into());
@@ -149,6 +151,7 @@ impl Similarity {
                     ("K", false) => similarity.neighbours = options.count()?,
                     ("EF_RUNTIME", false) => similarity.ef_runtime = Some(options.count()?),
                     ("RADIUS", true) => similarity.radius = Some(options.weight()?),
+                    // Every shard returns K rows, and a range is searched exactly.
                     ("SHARD_K_RATIO", false) | ("EPSILON", true) => _ = options.weight()?,
                     ("YIELD_SCORE_AS", _) => *alias = Some(property(options.value()?)),
                     _ => return unsupported("for VSIM, the option", option.as_bytes()),

@@ -48,7 +48,7 @@ pub struct VectorType {
     pub metric_name: &'static str,
     /// `M` and `EF_CONSTRUCTION` of an `HNSW` field, which only `FT.INFO` uses.
     pub graph: Option<[usize; 2]>,
-    /// Whether the index has [partitions](crate::partitions) for the field.
+    /// Whether the index has partitions for the field.
     pub is_partitioned: bool,
     pub(crate) partition_size: usize,
     /// Whether the definition has `PARTITION_SIZE`.

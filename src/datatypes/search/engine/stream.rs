@@ -36,7 +36,7 @@ impl<'a> Stream<'a> {
             Phase::Batch { bytes, after } => (Some(bytes), after),
         };
         if after.is_some_and(|position| position.index != scope.index) {
-            return invalid("the cursor's index has been changed or created anew; run the aggregation again");
+            return invalid("the cursor's index has been altered or recreated; run the aggregation again");
         }
         let after = after.map_or(0, |position| position.id);
         let collected = Collected::default();

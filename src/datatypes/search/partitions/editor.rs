@@ -18,8 +18,7 @@ use crate::update::{Change, Changes};
 use crate::vector::VectorType;
 use crate::vector_cache::{FieldId, VectorCache};
 
-/// A partition is dissolved when deletes leave this fraction of its limit. A split creates none that is nearly as
-/// small.
+/// A partition is merged into others when deletes leave this fraction of its limit. Splits aim for much larger ones.
 const SHRUNK_DIVISOR: u64 = 32;
 
 /// A vector that has a code.

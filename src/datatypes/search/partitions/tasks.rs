@@ -26,8 +26,7 @@ const SAMPLE_MAX: usize = 512;
 const VECTORS_PER_STEP: usize = 256;
 /// The partitions that a drain moves most members to, and that a new partition can attract them from.
 const NEIGHBOURS: usize = 32;
-/// A member is attracted only if that shortens its squared distance to this fraction, because a move takes three
-/// writes.
+/// A move changes three entries, so it must reduce the member's squared distance to this fraction.
 const ATTRACTION_RATIO_MAX: f32 = 0.98;
 
 /// Runs one step of a task from [`Changes::tasks`]. The task has ended unless the result lists it again.
