@@ -1,7 +1,7 @@
 //! Reads the shards of a stopped node, without their identities and without Raft.
 //!
 //! The keys of a replica start with its group and its incarnation, so a scan finds all replicas. The state of each is
-//! its map with the log [replayed](replay) on it, committed or not. The header of that state has the number of keys
+//! its map with the log replayed on it, committed or not. The header of that state has the number of keys
 //! and their digest, which show whether anything is lost or outdated.
 
 mod replay;

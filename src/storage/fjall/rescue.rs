@@ -1,7 +1,7 @@
 //! Reads a closed database without fjall's recovery, which refuses damaged files and writes to the directory.
 //!
 //! Every entry of a table or a journal has a sequence number, so the newest readable version of a key can be found
-//! without a manifest or an index. [`tables`] and [`journals`] each read their files once, and keep the positions of
+//! without a manifest or an index. `tables` and `journals` each read their files once, and keep the positions of
 //! what is intact. A lookup then reads those parts again.
 //!
 //! Where a newer version or a removal is unreadable, a lookup returns the older version.

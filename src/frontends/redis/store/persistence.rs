@@ -66,7 +66,7 @@ pub struct History {
 /// Identifies the data at one moment.
 #[derive(Clone, Copy)]
 pub struct Position {
-    /// See [`keys_digest`].
+    /// See `keys_digest`.
     pub keys: Option<u64>,
     function_changes: u64,
     writes: u64,
