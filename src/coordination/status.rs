@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use kv_core::recovery::ElectionReport;
 use kv_wire::report::{
     KeeperRole, NookeeperReport, ParticipantReport, SESSIONS_SHOWN_MAX, ServiceReport, SessionReport, ZooKeeperReport,
 };
@@ -17,6 +18,12 @@ pub trait Status: Send + Sync {
     /// The status as this node sees it. Must not block or use the network, because operators need it most during an
     /// outage.
     fn report(&self) -> ServiceReport;
+
+    /// `None` unless this node has a working Raft replica.
+    #[doc(hidden)]
+    fn election_report(&self) -> Option<ElectionReport> {
+        None
+    }
 }
 
 /// A node's provider, once it has one.
@@ -25,6 +32,10 @@ pub type SharedStatus = Arc<ArcSwapOption<Box<dyn Status>>>;
 impl Status for Nookeeper {
     fn report(&self) -> ServiceReport {
         ServiceReport::Nookeeper(self.status().into())
+    }
+
+    fn election_report(&self) -> Option<ElectionReport> {
+        self.describe_candidacy()
     }
 }
 

@@ -10,7 +10,7 @@ use kv_core::collection::Kind;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::impairment::HealthReport;
 use kv_core::key::Key;
-use kv_core::recovery::StoreReport;
+use kv_core::recovery::{ElectionReport, StoreReport};
 use kv_core::request::{Failure, Request, Value};
 use kv_core::topic_filter::FilterUpdate;
 use kv_core::transfer::log_search::{LogPage, LogQuery};
@@ -102,6 +102,8 @@ pub enum PeerRequest {
     RelayMessages { to: StoreId, batch: Option<Box<MessageBatch>> },
     /// Like `EnableVersion8`, for version 9.
     EnableVersion9,
+    /// Answered by `ElectionReport`. Without an answer, status assumes that the receiver can be elected.
+    ElectionReport,
 }
 
 /// The requests of anti-entropy and transfers that [`crate::exchange`] lacks.
@@ -295,6 +297,8 @@ pub enum PeerResponse {
     Ingested {
         rest: Vec<(Key, Bytes)>,
     },
+    /// `None` if the receiver has no working replica of the coordination service.
+    ElectionReport(Option<Box<ElectionReport>>),
 }
 
 pub(crate) fn weight_of(objects: &[(Key, Bytes)]) -> usize {
@@ -312,7 +316,7 @@ impl PeerRequest {
             | PeerRequest::StoreReport { .. }
             | PeerRequest::Echo(_)
             | PeerRequest::RelayMessages { .. } => VERSION_8,
-            PeerRequest::EnableVersion9 => VERSION_9,
+            PeerRequest::EnableVersion9 | PeerRequest::ElectionReport => VERSION_9,
             PeerRequest::EnableCollections
             | PeerRequest::EnableStreams
             | PeerRequest::EnableVersion6
@@ -346,6 +350,7 @@ impl PeerRequest {
             | PeerRequest::EnableVersion7
             | PeerRequest::EnableVersion8
             | PeerRequest::EnableVersion9
+            | PeerRequest::ElectionReport
             | PeerRequest::StoreReport { .. }
             | PeerRequest::Workload
             | PeerRequest::InvalidateFunctions
@@ -388,6 +393,7 @@ impl PeerResponse {
             PeerResponse::Receivers(_)
             | PeerResponse::Copied { .. }
             | PeerResponse::Readable
+            | PeerResponse::ElectionReport(_)
             | PeerResponse::Unreachable => 0,
             PeerResponse::Echo(padding) => padding.len(),
             PeerResponse::StoreReport(report) => size_of::<u64>() * (report.shards.len() + report.incomplete.len()),

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use kv_core::recovery::ElectionReport;
 use serde::{Deserialize, Serialize};
 
 use super::ask::LeaderClient;
@@ -41,6 +43,25 @@ pub struct SessionStatus {
 }
 
 impl Nookeeper {
+    /// `None` if Raft has stopped.
+    pub(crate) fn describe_candidacy(&self) -> Option<ElectionReport> {
+        if self.0.raft.metrics().borrow().running_state.is_err() || *self.0.stop.borrow() {
+            return None;
+        }
+        let LeaderClient { own, timing, .. } = &*self.0.asker;
+        let patience = Duration::from_millis(2 * timing.election_max_ms);
+        let last_entry = self.0.raft.data_metrics().borrow().last_log;
+        let membership = self.0.raft.server_metrics().borrow().membership_config.clone();
+        let voters = membership.membership().get_joint_config().iter();
+        Some(ElectionReport {
+            store: own.store,
+            generation: own.generation,
+            has_leader: self.0.contact.last().is_some_and(|ago| ago <= patience),
+            last_entry: last_entry.map(|id| (id.leader_id.term, id.index)),
+            voters: voters.map(|set| set.iter().map(|voter| voter.store).collect()).collect(),
+        })
+    }
+
     pub fn status(&self) -> Status {
         let metrics = self.0.raft.metrics().borrow().clone();
         let LeaderClient { own, replica, leader, is_leaderless, .. } = &*self.0.asker;

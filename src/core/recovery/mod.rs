@@ -10,6 +10,7 @@
 //! This module repairs nothing. Anti-entropy, transfers and the Raft groups do that.
 
 mod copies;
+mod elections;
 mod inventory;
 mod links;
 mod losses;
@@ -19,6 +20,7 @@ mod step;
 mod tests;
 
 pub use self::copies::{Copies, CopyState, Obstacle, Replica, ReplicaSet, SetId, ShardId};
+pub use self::elections::ElectionReport;
 pub use self::inventory::{Availability, Inventory, StoreFacts, StoreReport};
 pub use self::links::BrokenLinks;
 pub use self::losses::Losses;

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Availability, Copies, CopyState, Losses, Problem, Step, StoreFacts, StoreReport, list};
+use super::elections::voters_of_deadlock;
+use super::{Availability, Copies, CopyState, ElectionReport, Losses, Problem, Step, StoreFacts, StoreReport, list};
 use crate::id::{NodeId, StoreId};
 
 /// The facts besides the copies.
@@ -17,6 +18,8 @@ pub struct Circumstances {
     pub is_connected: bool,
     /// The old and the new voters then each need a majority.
     pub are_voters_changing: bool,
+    /// From the running replicas of the coordination service. Only needed without a session.
+    pub elections: Vec<ElectionReport>,
     pub is_rebalancing: bool,
     pub replication: u8,
     /// The running members without partitions.
@@ -41,7 +44,7 @@ pub struct DamageReport {
 /// Empty if the cluster is healthy.
 pub fn problems(copies: &Copies, circumstances: &Circumstances) -> Vec<Problem> {
     if !circumstances.is_connected {
-        return vec![of_coordination(copies, circumstances.are_voters_changing)];
+        return vec![of_coordination(copies, circumstances)];
     }
     let losses = copies.losses();
     let stores = copies.inventory.stores.iter().filter(|(_, facts)| facts.availability != Availability::Gone);
@@ -83,12 +86,14 @@ pub fn problems(copies: &Copies, circumstances: &Circumstances) -> Vec<Problem> 
     problems
 }
 
-fn of_coordination(copies: &Copies, are_changing: bool) -> Problem {
+fn of_coordination(copies: &Copies, circumstances: &Circumstances) -> Problem {
+    let are_changing = circumstances.are_voters_changing;
     let down = Vec::from_iter(copies.voters.iter().filter(|voter| !voter.is_up()).map(|voter| voter.node));
     let up = copies.voters.len() - down.len();
     let needed = (copies.voters.len() / 2 + 1).max(if are_changing { up + 1 } else { 0 });
     if up >= needed || down.is_empty() {
-        return Problem::new("The queried node is not connected to the coordination service.".into(), Step::Wait);
+        let summary = "The queried node is not connected to the coordination service.";
+        return of_deadlock(copies, &circumstances.elections).unwrap_or(Problem::new(summary.into(), Step::Wait));
     }
     let nodes = BTreeSet::from_iter(down).into_iter().collect();
     Problem {
@@ -96,6 +101,28 @@ fn of_coordination(copies: &Copies, are_changing: bool) -> Problem {
         step: Step::StartVoters { nodes, needed: (needed - up) as u32 },
         if_lost: Some(Step::RecoverCoordination),
     }
+}
+
+/// A majority of the voters is running, which does not help if none of them can be elected.
+fn of_deadlock(copies: &Copies, reports: &[ElectionReport]) -> Option<Problem> {
+    let mut voters = voters_of_deadlock(reports)?;
+    voters.extend(copies.voters.iter().map(|voter| voter.store));
+    let mut nodes = BTreeSet::new();
+    for store in voters.into_iter().filter(|store| reports.iter().all(|report| report.store != *store)) {
+        // A voter that may be running, but has not answered, may also be able to win.
+        let down = copies.voters.iter().find(|voter| voter.store == store && !voter.is_up())?;
+        nodes.insert(down.node);
+    }
+    let summary = "The coordination service cannot elect a leader, because its running voters lack log entries that \
+                   other nodes have.";
+    if nodes.is_empty() {
+        return Some(Problem::new(summary.into(), Step::RecoverCoordination));
+    }
+    Some(Problem {
+        summary: summary.into(),
+        step: Step::StartVoters { nodes: nodes.into_iter().collect(), needed: 1 },
+        if_lost: Some(Step::RecoverCoordination),
+    })
 }
 
 fn of_down(store: StoreId, facts: &StoreFacts, losses: &Losses) -> Problem {

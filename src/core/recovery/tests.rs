@@ -158,6 +158,37 @@ fn a_forced_recovery_is_named_only_without_a_majority() {
 }
 
 #[test]
+fn voters_that_cannot_be_elected_need_a_forced_recovery() {
+    let report = |store: u128, index: u64, voters: &[u128]| ElectionReport {
+        store: StoreId(store),
+        last_entry: Some((1, index)),
+        voters: vec![voters.iter().copied().map(StoreId).collect()],
+        ..ElectionReport::default()
+    };
+    let step = |copies: Copies, elections: &[ElectionReport]| {
+        let circumstances = Circumstances { elections: elections.to_vec(), ..Circumstances::default() };
+        problems(&copies, &circumstances).remove(0).step
+    };
+    // Store 1 became the only voter, and then returned to a snapshot.
+    let stuck = [report(1, 5, &[1, 2, 3]), report(2, 9, &[1]), report(3, 9, &[1])];
+    assert_eq!(step(healthy(), &stuck), Step::RecoverCoordination);
+    let start = Step::StartVoters { nodes: vec![NodeId(3)], needed: 1 };
+    assert_eq!(step(healthy().with(&[3], down), &stuck[..2]), start);
+    assert_eq!(step(healthy(), &stuck[..2]), Step::Wait, "store 3 is running, but has not answered");
+
+    let changes: [(&str, ElectionReport); 5] = [
+        ("it votes for store 1", report(3, 5, &[1, 2, 3])),
+        ("it can win", report(3, 9, &[1, 2, 3])),
+        ("it knows of other voters", report(3, 12, &[4])),
+        ("it has a leader", ElectionReport { has_leader: true, ..report(3, 9, &[1]) }),
+        ("it has been recovered", ElectionReport { generation: 1, ..report(3, 9, &[1]) }),
+    ];
+    for (reason, third) in changes {
+        assert_eq!(step(healthy(), &[stuck[0].clone(), stuck[1].clone(), third]), Step::Wait, "{reason}");
+    }
+}
+
+#[test]
 fn a_loss_includes_the_intact_copies_that_a_rebuild_would_end() {
     let mut inventory = inventory(BucketSettings { n: Some(1), ..BucketSettings::default() });
     inventory.partitions.extend([slice([2, 1, 3]), slice([3, 1, 2])]);

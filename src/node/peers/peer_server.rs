@@ -94,6 +94,9 @@ impl PeerServer {
             PeerRequest::StoreReport { verified_within_ms } => respond(PeerResponse::StoreReport(
                 node.store_report(verified_within_ms.map(Duration::from_millis)).into(),
             )),
+            PeerRequest::ElectionReport => {
+                respond(PeerResponse::ElectionReport(node.gateway.election_report().map(Box::new)))
+            }
             PeerRequest::Workload => {
                 respond(PeerResponse::Workload(Box::new(node.stats.workload.report(&node.config.node))))
             }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join;
 use kv_coordination::api::Session;
 use kv_coordination::registry::losses::LossRecord;
 use kv_coordination::registry::{self, View, change, rebuild};
@@ -31,7 +32,8 @@ impl NodeHandle {
             _ => {
                 let are_voters_changing =
                     matches!(self.gateway.service(), Some(ServiceReport::Nookeeper(service)) if service.changing);
-                problems(&self.copies().await, &Circumstances { are_voters_changing, ..Circumstances::default() })
+                let (copies, elections) = join(self.copies(), self.election_reports()).await;
+                problems(&copies, &Circumstances { are_voters_changing, elections, ..Circumstances::default() })
             }
         };
         self.broken_links().correct(&mut problems);
@@ -89,6 +91,7 @@ async fn read_circumstances(session: &dyn Session) -> Result<(View, Circumstance
     let circumstances = Circumstances {
         is_connected: true,
         are_voters_changing: false,
+        elections: vec![],
         is_rebalancing: view.running().is_some(),
         replication: view.cluster.replication,
         fallbacks: fallbacks.map(|member| member.node).collect(),

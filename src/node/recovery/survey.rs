@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use kv_core::id::{NodeId, Partition, StoreId};
-use kv_core::recovery::{Availability, Copies, CopyState, Inventory, StoreFacts, StoreReport};
+use kv_core::recovery::{Availability, Copies, CopyState, ElectionReport, Inventory, StoreFacts, StoreReport};
 use kv_core::sync::lock;
 use kv_storage::{Engine, Space};
 use kv_wire::boxed;
@@ -106,6 +106,17 @@ impl NodeHandle {
             _ => None,
         });
         reports.chain([self.store_report(None)]).collect()
+    }
+
+    /// The reports of this node's replica of the coordination service, and of the peers that answer.
+    pub(super) async fn election_reports(&self) -> Vec<ElectionReport> {
+        let Some(own) = self.gateway.election_report() else { return vec![] };
+        let responses = self.request_peers(0, None, PeerRequest::ElectionReport, PEER_TIMEOUT).await;
+        let reports = responses.into_iter().filter_map(|response| match response {
+            PeerResponse::ElectionReport(report) => report.map(|report| *report),
+            _ => None,
+        });
+        reports.chain([own]).collect()
     }
 
     /// A store counts as up if this node reaches it.

@@ -31,6 +31,7 @@ use kv_coordination::api::Session;
 use kv_coordination::registry::{BackupAge, BackupPlaces};
 use kv_coordination::status::SharedStatus;
 use kv_core::id::NodeId;
+use kv_core::recovery::ElectionReport;
 use kv_wire::report::ServiceReport;
 use kv_wire::tree::TreeFailure;
 use tokio::time::timeout;
@@ -81,6 +82,10 @@ impl Gateway {
     /// The coordination service's status. `None` for a service supplied by the embedding program.
     pub fn service(&self) -> Option<ServiceReport> {
         Some(self.status.load_full()?.report())
+    }
+
+    pub(crate) fn election_report(&self) -> Option<ElectionReport> {
+        self.status.load_full()?.election_report()
     }
 
     /// `None` while the coordination service is unavailable.
