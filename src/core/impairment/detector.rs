@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::connectivity::{LinkJudge, LinkReport};
 use super::hysteresis::Hysteresis;
 use super::round_trips::Baselines;
-use super::{Cause, Connectivity, HealthReport, Impairment, LinkFault, LinkSample, ROUND, Ranking, Slowness};
-use crate::id::StoreId;
+use super::{Cause, Connectivity, Fitness, HealthReport, Impairment, LinkFault, LinkSample, ROUND, Ranking, Slowness};
+use crate::id::{NodeId, StoreId};
 use crate::mutant;
 use crate::ring::Ring;
 use crate::sort::ColdSort;
@@ -127,6 +127,30 @@ impl Detector {
             }
         }
         ranking
+    }
+
+    /// Orders the voters of the coordination service. The least should lead.
+    ///
+    /// Nothing relays that service, so a link that is cut now leaves a node without a session. It therefore counts
+    /// before the marks, which outlast their faults by minutes and would make all marked voters look alike.
+    pub fn rank_voter(
+        &self,
+        store: StoreId,
+        ranking: &Ranking,
+        ring: &Ring,
+        is_voter: impl Fn(NodeId) -> bool,
+    ) -> impl Ord {
+        let late =
+            if store == self.own { Some(&self.late) } else { self.reports.get(&store).map(|it| &it.report.late) };
+        let is_cut = |node: &NodeId| {
+            let Some(peer) = ring.node(*node) else { return false };
+            late.is_some_and(|late| late.get(&peer.store) == Some(&None))
+        };
+        let marked = ranking.get(store).into_iter().flat_map(|impairment| &impairment.bad_links);
+        let cut = Vec::from_iter(marked.copied().filter(is_cut));
+        let cut_voters = cut.iter().filter(|node| is_voter(**node)).count();
+        // Learners are not counted, because one that has failed may be cut off from many voters.
+        (ranking.fitness(store).max(Fitness::BadLink), cut_voters, !cut.is_empty(), ranking.rank_among(store, is_voter))
     }
 
     /// The faults that this node and its peers have seen, each with its observer and the link's other end.

@@ -116,6 +116,23 @@ fn each_fault_is_named_within_seconds_and_cleared_later() {
 }
 
 #[test]
+fn a_voter_with_a_cut_link_ranks_behind_one_whose_marks_are_outdated() {
+    let mut cluster = Cluster::warmed_up(5);
+    cluster.run(8, |node, round| block(node, round, |from, to| from.min(to) == 2 && from.max(to) == 3));
+    let cut: Fault = |node, round| set_links(node, round, 2, None);
+    assert_eq!(cluster.run(10, cut), ["1-2", "2-1", "2-3", "3-2"]);
+    for observer in [1, 3] {
+        let detector = &cluster.nodes[&observer];
+        let ranking = detector.ranking(detector.impairment());
+        for voters in [[1, 2, 3], [1, 3, 4]] {
+            let rank = |node| detector.rank_voter(StoreId(node), &ranking, &cluster.ring, |it| voters.contains(&it.0));
+            assert!(rank(3) < rank(1), "node {observer} with the voters {voters:?}");
+            assert!(rank(4) < rank(3), "node {observer} with the voters {voters:?}");
+        }
+    }
+}
+
+#[test]
 fn shared_delays_and_own_work_mark_no_node() {
     let rows: [(&str, Fault); 7] = [
         ("all disks are slow", |node, round| round.fsync = Some((200 + 50 * node as u32) * MS)),

@@ -188,7 +188,9 @@ impl Monitor {
         let own = self.services.store();
         let has_successor = || {
             let voters = nookeeper.voters();
-            let rank = |store| ranking.rank_among(store, |node| voters.values().any(|voter| voter.node == node.0));
+            let view = self.services.node.ring.load();
+            let is_voter = |node: NodeId| voters.values().any(|voter| voter.node == node.0);
+            let rank = |store| self.detector.rank_voter(store, ranking, &view.ring, is_voter);
             let is_reachable = |store| self.services.is_reachable(0, store);
             let is_running = |store| is_reachable(store) || self.detector.is_reached_by_a_peer(store);
             let stores = || voters.keys().map(|voter| voter.store);
