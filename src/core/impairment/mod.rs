@@ -154,6 +154,11 @@ impl Ranking {
         self.get(store).map_or(Fitness::Healthy, Impairment::fitness)
     }
 
+    /// Whether no node is isolated or behind a faulty link.
+    pub fn trusts_all_links(&self) -> bool {
+        self.0.values().all(|node| node.connectivity == Connectivity::Trusted)
+    }
+
     pub fn rejects_writes(&self, store: StoreId) -> bool {
         self.get(store).is_some_and(|impairment| impairment.rejects_writes)
     }

@@ -171,6 +171,9 @@ impl<'a, I: Iterator<Item = BatchEntry<'a>> + Clone> Batch<'a, I> {
             && self.entries.clone().all(is_eligible)
             // An unreachable node may be taking sloppy writes, which only a current timestamp outranks.
             && node.reaches_all_members(ring)
+            // A node that cannot connect to this one sends its commands to the next primary. Each claim of that primary
+            // ends the retained claims of the whole partition, and leaves a proposal in flight with an unknown outcome.
+            && node.ranking().trusts_all_links()
     }
 }
 

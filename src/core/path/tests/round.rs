@@ -6,7 +6,8 @@ use super::{
     CURRENT, MAJORITY, MOVED, NOW, OLDER, Row, Scene, check, del, edit, get, incr, no_primary, ring, set, stores,
 };
 use crate::bucket::QuorumSize;
-use crate::id::{Epoch, NodeId};
+use crate::id::{Epoch, NodeId, StoreId};
+use crate::impairment::{Connectivity, Impairment};
 use crate::quorum::size::QuorumSizes;
 use crate::request::{Change, Condition, Failure, Kind, Request};
 use crate::version::Timestamp;
@@ -99,6 +100,7 @@ fn only_sets_on_an_unrivaled_primary_are_a_plain_write() {
 fn a_round_continues_from_a_retained_claim_while_nothing_can_have_replaced_its_value() {
     let watched = edit(Condition::Unchanged { since: None }, Change::Delete);
     let with_version = CachedClaim { has_local_version: true, ..CACHED };
+    let unreliable = Impairment { connectivity: Connectivity::Unreliable, ..Impairment::default() };
     let rows: &[Row<Case, _>] = &[
         ("INCR", &|c| _ = c.cached(CACHED), RoundPath::Cached),
         ("forwarded", &|c| c.cached(CACHED).source = Source::ForwardedCommand(CURRENT), RoundPath::Cached),
@@ -112,6 +114,7 @@ fn a_round_continues_from_a_retained_claim_while_nothing_can_have_replaced_its_v
         ("after an unknown outcome", &|c| c.cached(CACHED).after = Some(NOW), RoundPath::Claim),
         ("r=all", &|c| c.cached(CACHED).needs.r = 3, RoundPath::Claim),
         ("a fallback is unreachable", &|c| c.cached(CACHED).scene.down = vec![5], RoundPath::Claim),
+        ("a one-way link", &|c| c.cached(CACHED).scene.ranking.set(StoreId(5), &unreliable), RoundPath::Claim),
         ("older epoch", &|c| _ = c.cached(CachedClaim { epoch: OLDER, ..CACHED }), RoundPath::Claim),
         ("expired", &|c| _ = c.cached(CachedClaim { age: CLAIM_LIFETIME, ..CACHED }), RoundPath::Claim),
         ("disturbed", &|c| _ = c.cached(CachedClaim { is_undisturbed: false, ..CACHED }), RoundPath::Claim),
