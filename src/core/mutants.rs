@@ -182,6 +182,12 @@ pub enum Mutant {
     /// A backup leaves out the last shard.
     #[cfg(feature = "mutants")]
     BackupSkipsShard,
+    /// The reader of a shard's history continues after batches that the log no longer has.
+    #[cfg(feature = "mutants")]
+    HideArchiveGap,
+    /// The reader of a shard's history returns batches that are not committed.
+    #[cfg(feature = "mutants")]
+    ArchiveUncommittedBatch,
     /// A connection sends each reply at once, before those of earlier commands in other shards.
     #[cfg(feature = "mutants")]
     ReplyOutOfOrder,

@@ -10,15 +10,19 @@ use kv_core::collection::{Collection, PageError, PageResult};
 use kv_core::group::Phase;
 use kv_core::id::Partition;
 use kv_core::key::Key;
+use kv_core::limits::Limits;
 use kv_core::msgpack;
 use kv_core::request::{Failure, Value};
 use kv_core::sync::lock;
 use kv_core::transfer::Objects;
 use kv_core::version::{Dot, Object, Payload, Sibling};
 use kv_node::groups::{BackupSource, SnapshotScope};
+use kv_wire::frame::FrameLimits;
+use kv_wire::history::{BaseCursor, BasePage, Position};
 use tokio::time::timeout;
 
 use crate::group::Group;
+use crate::history::base;
 use crate::raft::Log;
 use crate::raft::snapshot::Snapshot;
 use crate::raft::storage::{SCAN_STEP, Storage};
@@ -59,6 +63,8 @@ struct Backup {
     reader: ObjectReader,
     storage: Arc<Storage>,
     page_bytes_max: AtomicUsize,
+    /// `None` unless the snapshot is a committed state.
+    position: Option<Position>,
 }
 
 impl Backup {
@@ -72,7 +78,13 @@ impl Backup {
             object_bytes_max: settings.limits.object_bytes_max as usize,
             lost_keys,
         };
-        Backup { reader, storage, page_bytes_max: PAGE_BYTES_MAX.into() }
+        Backup { reader, storage, page_bytes_max: PAGE_BYTES_MAX.into(), position: None }
+    }
+
+    fn describe_error(&self, error: PageError) -> String {
+        self.storage.report_read_error(&error);
+        let bucket = self.storage.host.name();
+        format!("its replica of bucket {bucket} cannot be read ({}); start the backup again", describe_damage(&error))
     }
 }
 
@@ -82,6 +94,7 @@ pub async fn open(group: Arc<Group>, scope: SnapshotScope) -> Result<Arc<dyn Bac
     if scope != SnapshotScope::Whole {
         return Ok(Arc::new(open_damaged(&group, scope).await.map_err(|reason| refusal(&reason))?));
     }
+    let began_ms = group.host.node().env.wall_ms();
     group.run_step::<()>(&NativeStep::Barrier, None).await?;
     let replica = group
         .replica()
@@ -99,7 +112,8 @@ pub async fn open(group: Arc<Group>, scope: SnapshotScope) -> Result<Arc<dyn Bac
     };
     let snapshot = timeout(group.host.node().config.node.timing.request_timeout(), take).await;
     let snapshot = snapshot.map_err(|_| refusal("this node's replica is behind"))??;
-    Ok(Arc::new(Backup::new(snapshot, replica.storage.clone(), &group.settings, LostKeys::Fail)))
+    let position = Some(base::position_of(&snapshot, group.id(), replica.generation, began_ms));
+    Ok(Arc::new(Backup { position, ..Backup::new(snapshot, replica.storage.clone(), &group.settings, LostKeys::Fail) }))
 }
 
 /// Opens a replica of a shard that may lose keys when an operator accepts a loss. It needs no leader.
@@ -135,9 +149,11 @@ async fn open_damaged(group: &Group, scope: SnapshotScope) -> Result<Backup, Str
 }
 
 impl ObjectReader {
-    /// `after` is the cursor of the previous page.
-    pub fn read(&self, after: Option<Bytes>) -> PageResult<Objects> {
-        self.read_within(after, PAGE_BYTES_MAX)
+    /// Without a node, the default limits decide which collections need segments.
+    pub fn offline(snapshot: Snapshot, bucket: Bytes, group: u64, shards: usize, lost_keys: LostKeys) -> ObjectReader {
+        let transaction_bytes_max = FrameLimits::default().message_bytes_max as usize / 4;
+        let object_bytes_max = Limits::default().object_bytes_max as usize;
+        ObjectReader { snapshot, bucket, group, shards, transaction_bytes_max, object_bytes_max, lost_keys }
     }
 
     /// `bytes_max` does not apply to segments, because those of all replicas must end at the same places.
@@ -253,16 +269,22 @@ impl ObjectReader {
     }
 }
 
+impl BackupSource for ObjectReader {
+    fn read(&self, after: Option<Bytes>, _: bool) -> Result<Objects, String> {
+        self.read_within(after, PAGE_BYTES_MAX).map_err(|error| describe_damage(&error))
+    }
+}
+
 impl BackupSource for Backup {
     fn read(&self, after: Option<Bytes>, _: bool) -> Result<Objects, String> {
-        self.reader.read_within(after, self.page_bytes_max.load(Ordering::Relaxed)).map_err(|error| {
-            self.storage.report_read_error(&error);
-            let bucket = self.storage.host.name();
-            format!(
-                "its replica of bucket {bucket} cannot be read ({}); start the backup again",
-                describe_damage(&error)
-            )
-        })
+        let bytes_max = self.page_bytes_max.load(Ordering::Relaxed);
+        self.reader.read_within(after, bytes_max).map_err(|error| self.describe_error(error))
+    }
+
+    fn read_base(&self, cursor: BaseCursor) -> Result<BasePage, String> {
+        let position = self.position.ok_or("this snapshot is that of a damaged shard")?;
+        let bytes_max = self.storage.host.chunk_bytes();
+        base::read(&self.reader.snapshot, position, cursor, bytes_max).map_err(|error| self.describe_error(error))
     }
 
     fn shrink_pages(&self) {

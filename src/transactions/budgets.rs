@@ -13,6 +13,7 @@ use kv_node::repair::transfer::{RateLimit, anti_entropy_rate, transfer_rate};
 use kv_node::runtime::env::BootTime;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::history::retention::LogRetention;
 use crate::leader::lockstep::Lockstep;
 
 const BACKGROUND_THREADS: usize = 4;
@@ -48,6 +49,7 @@ pub struct Shared {
     pub verifying: tokio::sync::Mutex<()>,
     /// One for each event loop.
     pub lockstep: Vec<Lockstep>,
+    pub log_retention: LogRetention,
     snapshots: Mutex<BTreeMap<StoreId, Arc<Semaphore>>>,
 }
 
@@ -69,6 +71,7 @@ impl Shared {
             verifications: SharedRate::new(anti_entropy_rate, services),
             verifying: tokio::sync::Mutex::default(),
             lockstep: (0..services.node.env.arbiters()).map(|_| Lockstep::default()).collect(),
+            log_retention: LogRetention::load(services),
             snapshots: Mutex::default(),
         }
     }

@@ -21,6 +21,7 @@ use openraft::{ChangeMembers, EmptyNode, LogIdOptionExt};
 
 use crate::budgets::Share;
 use crate::group::Group;
+use crate::history::retention::{FULL_DISK_BYTES_MAX, TruncationLimit};
 use crate::host::{STATUS_TIMEOUT, Task};
 use crate::leader::Leader;
 use crate::membership::{Change, Observed, Situation, Voters};
@@ -69,6 +70,7 @@ pub struct Leadership {
     next_caught_up: (Option<u64>, Moment),
     cache: Share,
     load: RateMeter,
+    truncation_limit: TruncationLimit,
     stands_in_for: Option<StoreId>,
     /// Whether a [read-only](crate::read_only) term should end.
     is_over: bool,
@@ -99,6 +101,7 @@ impl Leadership {
             next_caught_up: (applied, now()),
             cache,
             load,
+            truncation_limit: TruncationLimit::default(),
             stands_in_for,
             is_over: false,
         }
@@ -208,7 +211,12 @@ impl Leadership {
         self.has_news
             .set(change.is_some() || !is_serving || !members(&situation).all(|id| replica.matched(id) >= applied));
         self.resize_cache();
-        replica.purge(members(&situation).filter_map(|id| self.needed_by(id)).min().unwrap_or(applied)).await;
+        let mut unneeded = members(&situation).filter_map(|id| self.needed_by(id)).min().unwrap_or(applied);
+        let kept_bytes = self.bytes_kept_for_readers(is_any_full);
+        if kept_bytes > 0 && may_add {
+            unneeded = unneeded.min(self.truncation_limit.index(&replica, kept_bytes));
+        }
+        replica.purge(unneeded).await;
         if let Some(change) = change.filter(|_| !self.change.is_running()) {
             self.begin(change).await;
         }
@@ -280,6 +288,14 @@ impl Leadership {
         let is_reachable_by_log = needed.is_none() || needed >= replica.log.purged();
         (is_reachable_by_log && replica.log_bytes_from(needed.unwrap_or(0)) <= share(RETAINED_BYTES_MAX) + extra)
             .then_some(needed)
+    }
+
+    /// See [`crate::history`].
+    fn bytes_kept_for_readers(&self, is_any_disk_full: bool) -> u64 {
+        let host = &self.group.host;
+        let bytes = host.shared.log_retention.bytes(host.node().env.wall_ms());
+        let bytes = if is_any_disk_full { bytes.min(FULL_DISK_BYTES_MAX) } else { bytes };
+        bytes.div_ceil(host.shard.count.into())
     }
 
     fn resize_cache(&mut self) {

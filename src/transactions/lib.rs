@@ -22,6 +22,8 @@
 //! (`lifecycle`). `succession` decides which voter should lead. A replica with damaged records runs a `repair`. While
 //! its disks are full, a group is `read_only`.
 //!
+//! An archive of a shard reads its [`history`].
+//!
 //! Followers never run a command, and only the lease depends on clocks.
 //!
 //! # Shards
@@ -44,6 +46,7 @@ mod databases;
 mod election;
 mod group;
 mod health;
+pub mod history;
 mod host;
 pub mod indexes;
 mod leader;

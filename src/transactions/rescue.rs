@@ -9,25 +9,21 @@ mod replay;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::collection::{PageError, PageResult};
+use kv_core::collection::PageResult;
 use kv_core::database::bucket_of;
 use kv_core::group::GroupSpec;
 use kv_core::id::Epoch;
-use kv_core::limits::Limits;
-use kv_core::transfer::Objects;
 use kv_node::groups::BackupSource;
 use kv_node::store::pages::page_error;
 use kv_node::store::readable;
 use kv_storage::fjall::rescue::DamagedDatabase;
 use kv_storage::{Ranges, Space, StorageError};
-use kv_wire::frame::FrameLimits;
 use kv_wire::index::IndexDefinition;
 
 use self::replay::{State, StoredReplica};
 use crate::backup::{LostKeys, ObjectReader};
 use crate::raft::storage::PREFIX;
 use crate::state::describe_damage;
-use crate::state::indexes::stored_definitions;
 
 /// The numbers that follow `prefix` in readable keys of [`Space::Meta`], in order.
 pub(crate) fn numbers_after(ranges: &dyn Ranges, prefix: &[u8]) -> Result<Vec<u64>, StorageError> {
@@ -115,31 +111,14 @@ impl RescuedShard {
     /// `None` if the definitions are lost.
     pub fn indexes(&self) -> Option<Vec<IndexDefinition>> {
         let snapshot = &self.state.snapshot;
-        let header = snapshot.checkpoint.header;
-        match stored_definitions(header.namespace, |key| snapshot.get(key)).ok()? {
-            None if header.totals.indexes.is_unused() => Some(vec![]),
+        match snapshot.index_definitions().ok()? {
+            None if snapshot.checkpoint.header.totals.indexes.is_unused() => Some(vec![]),
             definitions => definitions,
         }
     }
 
     /// `shards` is the number of shards that are read together.
     pub fn into_source(self, bucket: Bytes, shards: usize) -> impl BackupSource {
-        ShardSource(ObjectReader {
-            snapshot: self.state.snapshot,
-            bucket,
-            group: self.group,
-            shards,
-            transaction_bytes_max: FrameLimits::default().message_bytes_max as usize / 4,
-            object_bytes_max: Limits::default().object_bytes_max as usize,
-            lost_keys: LostKeys::List,
-        })
-    }
-}
-
-struct ShardSource(ObjectReader);
-
-impl BackupSource for ShardSource {
-    fn read(&self, after: Option<Bytes>, _: bool) -> Result<Objects, String> {
-        self.0.read(after).map_err(|error: PageError| describe_damage(&error))
+        ObjectReader::offline(self.state.snapshot, bucket, self.group, shards, LostKeys::List)
     }
 }

@@ -20,6 +20,7 @@ use kv_node::redis::Feature;
 use kv_node::runtime::env::Moment;
 use kv_node::runtime::tasks;
 use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
+use kv_wire::history::{HistoryResponse, Position};
 use kv_wire::index::PausedIndex;
 use kv_wire::index::{IndexChange, IndexDefinition, IndexReport};
 use kv_wire::list::{ListPage, ListRequest};
@@ -32,7 +33,7 @@ use crate::host::{Host, Task};
 use crate::message::{Envelope, Message, Response, decode, encode};
 use crate::raft::storage::stored_groups;
 use crate::state::RedisSteps;
-use crate::{backup, health, indexes, lifecycle, listing, quota, supervisor, usage};
+use crate::{backup, health, history, indexes, lifecycle, listing, quota, supervisor, usage};
 
 pub struct Transactions {
     pub(crate) services: Arc<Services>,
@@ -369,6 +370,26 @@ impl Groups for Transactions {
             self.find(&bucket, |specs| specs.iter().position(|spec| spec.slots == slots))
         };
         Box::pin(async move { backup::open(group?, scope).await })
+    }
+
+    fn keep_log(&self, bytes: u64) -> Pending<HistoryResponse> {
+        let services = self.services.clone();
+        let shared = self.shared.clone();
+        Box::pin(async move {
+            // A leader of an earlier release would truncate the logs of all replicas.
+            if !services.node.redis.gate.allows(Feature::Version9) {
+                return Ok(HistoryResponse::Refused(
+                    "some node has not been seen to run release 0.1.7 or later".into(),
+                ));
+            }
+            shared.log_retention.request(&services, bytes).await;
+            Ok(HistoryResponse::Kept { now_ms: services.node.env.wall_ms() })
+        })
+    }
+
+    fn read_batches(&self, bucket: &[u8], slots: SlotRange, after: Position) -> Pending<HistoryResponse> {
+        let group = self.find(bucket, |specs| specs.iter().position(|spec| spec.slots == slots));
+        Box::pin(async move { Ok(history::batches::serve(group?, after).await) })
     }
 
     fn has_keys(&self) -> bool {

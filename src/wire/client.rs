@@ -14,6 +14,7 @@ use crate::capabilities::Capabilities;
 use crate::frame;
 use crate::group::{ShardMove, ShardReport, ShardRoute, ShardRoutes};
 use crate::handshake::VERSION_9;
+use crate::history::{HistoryRequest, HistoryResponse};
 use crate::index::{IndexChange, IndexDefinition, IndexReport};
 use crate::report::{BackupAnswer, SnapshotRoots};
 use crate::restore::{RestorePage, Restored};
@@ -53,6 +54,8 @@ pub enum ClientRequest {
     Indexes(Bytes),
     /// Answered by `IndexChanged`.
     ChangeIndex(Bytes, Box<IndexChange>),
+    /// Answered by `History`. Safe to retry. Since version 9.
+    History(Box<HistoryRequest>),
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -100,6 +103,7 @@ pub enum ClientResponse {
     IndexReports(Vec<IndexReport>),
     Indexes(Vec<IndexDefinition>),
     IndexChanged,
+    History(Box<HistoryResponse>),
 }
 
 impl ClientRequest {
@@ -117,6 +121,7 @@ impl ClientRequest {
             | ClientRequest::AvoidedNodes
             | ClientRequest::BrokenLinks
             | ClientRequest::IndexReports
+            | ClientRequest::History(_)
             | ClientRequest::Losses => 0,
             ClientRequest::Indexes(_) | ClientRequest::ChangeIndex(..) => self.encode().0.len(),
             ClientRequest::AcceptLoss(losses) => size_of_val(&losses.shards[..]),
@@ -147,6 +152,7 @@ impl ClientResponse {
             ClientResponse::Workload(reports) => reports.nodes.iter().map(WorkloadReport::weight).sum(),
             ClientResponse::Backup(BackupAnswer::Page(page)) => page.weight(),
             ClientResponse::Backup(_) | ClientResponse::IndexChanged => 0,
+            ClientResponse::History(response) => response.weight(),
             ClientResponse::IndexReports(reports) => size_of_val(&reports[..]),
             ClientResponse::Indexes(definitions) => definitions.iter().map(IndexDefinition::weight).sum(),
             ClientResponse::Impaired(nodes) => nodes.len() * size_of::<Impairment>(),

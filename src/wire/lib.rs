@@ -26,6 +26,7 @@ pub mod group;
 pub mod handshake;
 mod happy_eyeballs;
 pub mod heartbeat;
+pub mod history;
 #[doc(hidden)]
 pub mod index;
 pub mod join;

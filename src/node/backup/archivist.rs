@@ -25,6 +25,7 @@ use kv_core::transfer::Objects;
 use kv_core::version::Record;
 use kv_storage::{Engine, Ranges, StorageError};
 use kv_wire::client::{BackupCommand, ClientResponse};
+use kv_wire::history::{HistoryCommand, HistoryRequest, HistoryResponse};
 use kv_wire::report::{BackupAnswer, BackupRequest, SnapshotReport, SnapshotRoots};
 
 use super::roots::{RootCheck, verify_trees};
@@ -83,6 +84,10 @@ pub struct Archive(pub BackupRequest);
 #[derive(Message)]
 #[rtype(result = "ClientResponse")]
 pub(crate) struct RunCommand(pub BackupCommand);
+
+#[derive(Message)]
+#[rtype(result = "HistoryResponse")]
+pub(crate) struct ReadHistory(pub HistoryRequest);
 
 impl Archivist {
     pub fn new(parts: ArchivistParts) -> Archivist {
@@ -151,15 +156,32 @@ impl Archivist {
     }
 
     fn read(&mut self, number: u64, after: Option<Bytes>, strays: bool) -> ResponseActFuture<Self, ClientResponse> {
-        let reason = match self.find(number).map(|open| open.snapshot.clone()) {
+        let page = self.read_with(number, move |snapshot| snapshot.read(after, strays));
+        Box::pin(async { respond(page.await.map(BackupAnswer::Page)) }.into_actor(self))
+    }
+
+    /// Reads a page off the event loop, so that requests are not delayed.
+    fn read_with<T: Send + 'static>(
+        &mut self,
+        number: u64,
+        read: impl FnOnce(&dyn BackupSource) -> Result<T, String> + Send + 'static,
+    ) -> ResponseFuture<Result<T, String>> {
+        let has_threads = self.parts.env.has_threads();
+        let snapshot = match self.find(number).map(|open| open.snapshot.clone()) {
             // Two references are the map's and this one. A third belongs to a read in progress.
-            Ok(snapshot) if Arc::strong_count(&snapshot) > 2 => "another read of this snapshot is in progress".into(),
-            Ok(snapshot) => {
-                return Box::pin(page(self.parts.env.has_threads(), snapshot, after, strays).into_actor(self));
+            Ok(snapshot) if Arc::strong_count(&snapshot) > 2 => {
+                Err("another read of this snapshot is in progress".into())
             }
-            Err(reason) => reason,
+            found => found,
         };
-        Box::pin(fut::ready(respond(Err(reason))))
+        Box::pin(async move {
+            let snapshot = snapshot?;
+            let read = move || read(&*snapshot);
+            match has_threads {
+                true => tasks::spawn_blocking(read).await.unwrap_or(Err(StorageError::Closed.to_string())),
+                false => read(),
+            }
+        })
     }
 
     /// Looks up a snapshot and resets its idle timer.
@@ -298,19 +320,26 @@ impl Handler<RunCommand> for Archivist {
     }
 }
 
-/// Reads a page off the event loop, so that requests are not delayed.
-async fn page(
-    has_threads: bool,
-    snapshot: Arc<dyn BackupSource>,
-    after: Option<Bytes>,
-    strays: bool,
-) -> ClientResponse {
-    let read = move || snapshot.read(after, strays);
-    let page = match has_threads {
-        true => tasks::spawn_blocking(read).await.unwrap_or(Err(StorageError::Closed.to_string())),
-        false => read(),
-    };
-    respond(page.map(BackupAnswer::Page))
+impl Handler<ReadHistory> for Archivist {
+    type Result = ResponseFuture<HistoryResponse>;
+
+    fn handle(&mut self, ReadHistory(request): ReadHistory, _: &mut Context<Self>) -> Self::Result {
+        if request.cluster != self.parts.cluster {
+            return Box::pin(async { HistoryResponse::OtherCluster });
+        }
+        let pending = match request.command {
+            HistoryCommand::ReadBase { snapshot, cursor } => {
+                let page = self.read_with(snapshot, |snapshot| snapshot.read_base(cursor));
+                return Box::pin(async { page.await.map_or_else(HistoryResponse::Refused, HistoryResponse::Base) });
+            }
+            HistoryCommand::KeepLog { bytes } => self.groups.get().map(|groups| groups.keep_log(bytes)),
+            HistoryCommand::ReadBatches { bucket, slots, after } => {
+                self.groups.get().map(|groups| groups.read_batches(&bucket, slots, after))
+            }
+        };
+        let response = async { pending?.await };
+        Box::pin(async { response.await.unwrap_or_else(|failure| HistoryResponse::Refused(failure.to_string())) })
+    }
 }
 
 fn respond(result: Result<BackupAnswer, String>) -> ClientResponse {

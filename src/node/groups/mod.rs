@@ -18,6 +18,7 @@ use kv_core::shard::{SlotRange, Usage};
 use kv_core::sync::lock;
 use kv_core::transfer::Objects;
 use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
+use kv_wire::history::{BaseCursor, BasePage, HistoryResponse, Position};
 use kv_wire::index::PausedIndex;
 use kv_wire::index::{IndexChange, IndexDefinition, IndexReport};
 use kv_wire::list::{ListPage, ListRequest};
@@ -96,6 +97,12 @@ pub trait Groups: Any + Send + Sync {
     /// A snapshot of this node's replica of the shard with these slots.
     fn snapshot(&self, bucket: Bytes, slots: SlotRange, scope: SnapshotScope) -> Pending<Arc<dyn BackupSource>>;
 
+    /// See [`kv_wire::history::HistoryCommand::KeepLog`].
+    fn keep_log(&self, bytes: u64) -> Pending<HistoryResponse>;
+
+    /// See [`kv_wire::history::HistoryCommand::ReadBatches`].
+    fn read_batches(&self, bucket: &[u8], slots: SlotRange, after: Position) -> Pending<HistoryResponse>;
+
     /// Whether the replica of any group on this node has keys.
     fn has_keys(&self) -> bool;
 
@@ -118,6 +125,11 @@ pub trait BackupSource: Send + Sync {
 
     /// Prefers the latency of other requests to the number of round trips.
     fn shrink_pages(&self) {}
+
+    /// One page of a shard's entries as they are stored. May block on the disk.
+    fn read_base(&self, _cursor: BaseCursor) -> Result<BasePage, String> {
+        Err("this snapshot is not that of a whole shard".into())
+    }
 }
 
 /// Where the parts of a node find its groups, which start after them.

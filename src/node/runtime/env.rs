@@ -92,6 +92,10 @@ pub trait Observer: Send + Sync {
     #[doc(hidden)]
     fn voted(&self, _group: u64, _store: StoreId, _term: u64) {}
 
+    /// A replica applied the batch with this number, term and digest.
+    #[doc(hidden)]
+    fn applied_batch(&self, _group: u64, _batch: (u64, u64, u64), _time_ms: u64) {}
+
     /// The replica of a transactional bucket could not read or verify its data.
     #[doc(hidden)]
     fn found_damaged_replica(&self) {}

@@ -77,6 +77,12 @@ impl Machine {
         self.current.borrow().applied
     }
 
+    /// The last applied entry, and the header of that same state.
+    pub fn applied_header(&self) -> (Option<LogId>, Header) {
+        let current = self.current.borrow();
+        (current.applied, current.header)
+    }
+
     pub fn area(&self) -> u64 {
         self.current.borrow().area
     }
@@ -153,7 +159,12 @@ impl RaftStateMachine<Types> for Arc<Machine> {
                 None => vec![],
             };
             let mut layers = self.layers.lock();
-            results.push(batch.is_some_and(|batch| layers.apply(log_id.leader_id.term, batch, resolved)));
+            let is_applied = batch.is_some_and(|batch| layers.apply(log_id.leader_id.term, batch, resolved));
+            results.push(is_applied);
+            if is_applied && let Some(observer) = self.storage.host.node().env.observer() {
+                let Header { batch, time_ms, totals, .. } = layers.header();
+                observer.applied_batch(self.storage.host.group, (batch.number, batch.term, totals.digest), time_ms);
+            }
             self.current.send_modify(|current| {
                 (current.applied, current.header) = (Some(log_id), layers.header());
                 if let EntryPayload::Membership(membership) = payload {

@@ -7,6 +7,7 @@ use kv_core::collection::patch::{PageCursor, Segment};
 use kv_core::collection::{PageError, PageResult};
 use kv_node::store::readable;
 use kv_storage::{Ranges, ScanPage, Space, StorageError};
+use kv_wire::index::IndexDefinition;
 
 use super::deltas::LOST_VALUE;
 use super::machine::Machine;
@@ -67,6 +68,11 @@ impl Snapshot {
         Ok(first.filter(|(found, _)| found == key).map(|(_, value)| value))
     }
 
+    /// `None` if there is no catalog.
+    pub fn index_definitions(&self) -> PageResult<Option<Vec<IndexDefinition>>> {
+        indexes::stored_definitions(self.checkpoint.header.namespace, |key| self.get(key))
+    }
+
     /// Reads the slots of a record's tree.
     pub fn loader(&self, tree: u64) -> impl Fn(u64) -> PageResult<Option<Bytes>> {
         let tree = keys::tree(self.checkpoint.header.namespace, tree);
@@ -102,7 +108,7 @@ impl Snapshot {
     }
 
     /// The entries that follow `after`, and the digest of the records and index entries among them.
-    fn chunk(&self, after: Bytes, bytes_max: usize) -> PageResult<(Pairs, u64)> {
+    pub fn chunk(&self, after: Bytes, bytes_max: usize) -> PageResult<(Pairs, u64)> {
         let records = keys::section(self.checkpoint.header.namespace, keys::RECORD);
         let chunk = self.map.chunk(&after, bytes_max)?;
         if chunk.iter().any(|(_, value)| value == LOST_VALUE) {

@@ -400,6 +400,8 @@ impl Transaction {
     /// Deletes all keys in constant time.
     pub fn flush(&mut self) -> Result<(), Abort> {
         self.use_all_slots()?;
+        // The batch must have the earlier writes, so that an archive can return to the state before the flush.
+        self.require_stored_records()?;
         self.encode_all()?;
         self.header = Header {
             namespace: self.header.namespace + 1,

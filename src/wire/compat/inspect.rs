@@ -50,6 +50,7 @@ impl ClientRequest {
             | ClientRequest::IndexReports
             | ClientRequest::Indexes(_)
             | ClientRequest::ChangeIndex(..)
+            | ClientRequest::History(_)
             | ClientRequest::AcceptLoss(_) => None,
             ClientRequest::Restore(page) => {
                 Some(BackupRequest::Read { snapshot, after: Some(frame::to_bytes(page)), strays: false })
@@ -91,6 +92,7 @@ impl ClientResponse {
             | ClientResponse::IndexReports(_)
             | ClientResponse::Indexes(_)
             | ClientResponse::IndexChanged
+            | ClientResponse::History(_)
             | ClientResponse::Losses(_) => unreachable!("no released request has this response"),
         };
         BackupAnswer::Page(Objects { next: Some(cursor), ..Objects::default() })

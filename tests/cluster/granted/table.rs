@@ -23,6 +23,7 @@ use kv_test_support::inspection::counter;
 use kv_test_support::resp::Reply;
 use kv_test_support::wait::until_true;
 use kv_wire::client::{BackupCommand, ClientRequest};
+use kv_wire::history::{HistoryCommand, HistoryRequest};
 use kv_wire::index::IndexChange;
 use kv_wire::restore::RestorePage;
 use serde::de::DeserializeOwned;
@@ -265,7 +266,7 @@ fn native() -> Vec<(Takes, ToNode)> {
     ]
 }
 
-fn extensions() -> [(Takes, ClientRequest); 16] {
+fn extensions() -> [(Takes, ClientRequest); 17] {
     [
         (LOGIN, ClientRequest::Capabilities),
         (LOGIN, ClientRequest::Impaired),
@@ -282,6 +283,12 @@ fn extensions() -> [(Takes, ClientRequest); 16] {
         (ADMIN, ClientRequest::ChangeIndex("b".into(), IndexChange::Drop("i".into()).into())),
         (WATCH, ClientRequest::Workload),
         (ADMIN, ClientRequest::Backup(BackupCommand::Roots { snapshot: 0 })),
+        (
+            ADMIN,
+            ClientRequest::History(
+                HistoryRequest { cluster: Default::default(), command: HistoryCommand::KeepLog { bytes: 0 } }.into(),
+            ),
+        ),
         (ADMIN, ClientRequest::Restore(RestorePage { held_ms: None, objects: vec![] })),
     ]
 }

@@ -10,7 +10,7 @@ use kv_wire::client::{BackupCommand, ClientRequest, ClientResponse};
 use super::Caller;
 use super::requests::{ADMIN, WATCH};
 use crate::NodeHandle;
-use crate::backup::archivist::RunCommand;
+use crate::backup::archivist::{ReadHistory, RunCommand};
 
 /// The checks that precede a request.
 struct Policy {
@@ -41,7 +41,9 @@ impl Policy {
                 Policy { need: Need::Progress, needs_permit: true, size: Ok(()) }
             }
             // The Archivist limits its snapshots, and reads one page of each at a time.
-            ClientRequest::Backup(_) => Policy { need: ADMIN, needs_permit: false, size: Ok(()) },
+            ClientRequest::Backup(_) | ClientRequest::History(_) => {
+                Policy { need: ADMIN, needs_permit: false, size: Ok(()) }
+            }
             ClientRequest::Indexes(_) => Policy { need: Need::Progress, needs_permit: false, size: Ok(()) },
             ClientRequest::Restore(page) => Policy { need: ADMIN, needs_permit: true, size: page.check_size() },
         }
@@ -102,6 +104,10 @@ impl NodeHandle {
                         caller.began("backup");
                     }
                     self.inner.archivist.send(RunCommand(command)).await.map_err(|_| Failure::ShuttingDown)
+                }
+                ClientRequest::History(request) => {
+                    let response = self.inner.archivist.send(ReadHistory(*request)).await;
+                    Ok(ClientResponse::History(response.map_err(|_| Failure::ShuttingDown)?.into()))
                 }
                 ClientRequest::Restore(page) => {
                     caller.restores();

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_coordination::registry::LastBackup;
 use kv_coordination::registry::compat::{EXTENSIONS_PATH, Extensions};
 use kv_coordination::registry::rebuild::DAMAGE_PREFIX;
+use kv_coordination::registry::{BackupPlaces, LastBackup};
 use kv_core::access::{Denied, Need, Right};
 use kv_core::compat::Bucket;
 use kv_core::id::{NodeId, Partition};
@@ -294,7 +294,7 @@ impl NodeHandle {
         let (need, change) = match &request {
             TreeRequest::Buckets => (Need::Login, None),
             TreeRequest::Get { path, .. } if path == EXTENSIONS_PATH => (Need::Login, None),
-            TreeRequest::Get { path, .. } if path == LastBackup::PATH => (WATCH, None),
+            TreeRequest::Get { path, .. } if path == LastBackup::PATH || path == BackupPlaces::PATH => (WATCH, None),
             TreeRequest::Get { path, .. } if path.starts_with(DAMAGE_PREFIX) => (WATCH, None),
             TreeRequest::Get { .. } | TreeRequest::List { .. } | TreeRequest::Watch { .. } => (ADMIN, None),
             TreeRequest::Create { path, .. } => (ADMIN, Some(format!("coord create {path}"))),
