@@ -372,6 +372,17 @@ groups:
             Read the log of that schedule, fix the cause and take a backup. If the place is retired, run
             `kv-cli backups '{{ $labels.place }}' --forget`. Raise this limit for a place with a slower schedule.
 
+      - alert: KvArchiveOld
+        expr: min by (job, place) (kv_archive_age_seconds) > 120
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "The recovery window of {{ $labels.place }} has ended over five minutes ago"
+          description: >-
+            Later writes cannot be restored. Read the log of the kv-archive unit, and fix the cause
+            (docs/operations/point-in-time.md). The alert is expected while a large first base is copied. If the
+            archiver is retired, run `kv-cli backups '{{ $labels.place }}' --forget`.
+
       - alert: KvBackupPruningFailed
         expr: max by (job, place) (kv_backup_pruning_failed) == 1
         for: 15m

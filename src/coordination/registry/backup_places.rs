@@ -23,6 +23,28 @@ pub struct BackupPlace {
     pub taken_ms: Option<u64>,
     /// Whether the last attempt to prune failed.
     pub pruning_failed: bool,
+    /// Set by `kv-cli backup --follow`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveWindow>,
+}
+
+/// The newest period without a gap to which all transactional buckets can be restored, in Unix time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ArchiveWindow {
+    /// `None` while there is no such period. `until_ms` is then the start of the first attempt.
+    pub from_ms: Option<u64>,
+    pub until_ms: u64,
+}
+
+/// The window of one place, for reports.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct ArchiveReport {
+    pub place: String,
+    #[serde(flatten)]
+    pub window: ArchiveWindow,
+    /// The time since the window's end.
+    pub age_s: u64,
+    pub length_s: u64,
 }
 
 impl BackupPlaces {
@@ -35,9 +57,23 @@ impl BackupPlaces {
         let record = access::read(session, &paths::path(BackupPlaces::PATH)?).await?;
         Ok(record.map(|record| record.value).unwrap_or_default())
     }
+
+    pub fn archives(&self, now_ms: u64) -> Vec<ArchiveReport> {
+        let report = |(place, record): (&String, &BackupPlace)| {
+            let window = record.archive?;
+            let age_s = now_ms.saturating_sub(window.until_ms) / 1000;
+            let length_s = window.from_ms.map_or(0, |from_ms| window.until_ms.saturating_sub(from_ms) / 1000);
+            Some(ArchiveReport { place: place.clone(), window, age_s, length_s })
+        };
+        self.places.iter().filter_map(report).collect()
+    }
 }
 
 impl BackupPlace {
+    pub fn new(added_ms: u64) -> BackupPlace {
+        BackupPlace { added_ms, taken_ms: None, pruning_failed: false, archive: None }
+    }
+
     pub fn age_s(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.taken_ms.unwrap_or(self.added_ms)) / 1000
     }

@@ -12,7 +12,7 @@
 //! | `/kv/import-*` | the source servers of an unfinished import | `kv-cli import --follow` |
 //! | `/kv/restores` | the clusters whose users and znodes were restored here | `kv-cli restore` |
 //! | `/kv/last-backup` | [`LastBackup`]: the time of the newest complete backup | `kv-cli backup` |
-//! | `/kv/backup-places` | [`BackupPlaces`]: the age of each series, and whether pruning failed | `kv-cli backup` |
+//! | `/kv/backup-places` | [`BackupPlaces`]: the age, pruning and archive of each series | `kv-cli backup` |
 //! | `/kv/suspended-limits` | the `max_bytes` of the buckets that are being restored | `kv-cli restore` |
 //! | `/kv/rate-limits` | [`RateLimits`] of transfers and anti-entropy | `kv-cli cluster rate` |
 //! | `/kv/cordons` | [`Cordons`]: the nodes that should not lead | `kv-cli cluster cordon` |
@@ -85,7 +85,7 @@ mod voters;
 
 pub use acceptance::accept_losses;
 pub use alarms::{dismiss, raise};
-pub use backup_places::{BackupPlace, BackupPlaces};
+pub use backup_places::{ArchiveReport, ArchiveWindow, BackupPlace, BackupPlaces};
 pub use buckets::{latest_epoch, update_bucket};
 pub use compat::{BucketChanges, all_properties, buckets, differences, found, properties, set_bucket};
 pub use cordons::Cordons;

@@ -18,6 +18,7 @@ const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 pub struct Codec {
     /// One secret key per line.
     keys: Option<String>,
+    is_inline: bool,
 }
 
 impl Codec {
@@ -26,10 +27,20 @@ impl Codec {
         let read = File::open(path).and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut content));
         read.map_err(|error| CliError::file(path, error))?;
         let keys = Vec::from_iter(UTF_8.decode(&content).0.split(['\n', '\r']).map(str::trim)).join("\n");
-        let codec = Codec { keys: Some(keys) };
+        let codec = Codec { keys: Some(keys), is_inline: false };
         let expected = "expected a secret key (AGE-SECRET-KEY-...); create one with `age-keygen -o FILE`";
         codec.encrypt(vec![]).map_err(|_| CliError::file(path, expected))?;
         Ok(codec)
+    }
+
+    /// Uses no other thread, so that a simulation stays deterministic.
+    pub fn inline() -> Codec {
+        Codec { keys: None, is_inline: true }
+    }
+
+    #[must_use]
+    pub fn without_keys(&self) -> Codec {
+        Codec { keys: None, ..*self }
     }
 
     pub fn encrypts(&self) -> bool {
@@ -44,7 +55,7 @@ impl Codec {
             drop(content);
             Ok(codec.encrypt(gzip.finish()?)?.into())
         };
-        run_blocking(encode).await?
+        if self.is_inline { encode() } else { run_blocking(encode).await? }
     }
 
     pub async fn decode(&self, stored: Bytes) -> io::Result<Bytes> {
@@ -54,7 +65,7 @@ impl Codec {
             GzDecoder::new(codec.decrypt(&stored)?).read_to_end(&mut content)?;
             Ok(content.into())
         };
-        run_blocking(decode).await?
+        if self.is_inline { decode() } else { run_blocking(decode).await? }
     }
 
     fn identities(&self) -> io::Result<Option<IdentityFile<NoCallbacks>>> {

@@ -17,8 +17,7 @@ pub mod job;
 mod local;
 pub mod losses;
 pub mod manifest;
-#[cfg(test)]
-mod memory;
+pub mod memory;
 pub mod metadata;
 mod objects;
 mod parts;
@@ -33,5 +32,5 @@ pub mod series_writer;
 pub mod snapshot;
 pub mod source;
 pub mod staging;
-mod store;
+pub mod store;
 pub mod stored;

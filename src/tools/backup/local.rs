@@ -15,10 +15,7 @@ use rustix::fs::{Mode, OFlags, mkdirat, openat};
 use rustix::process::geteuid;
 
 use crate::staging::{create_private, parent, sync_parent};
-use crate::store::{FileInfo, Listing, Store, StoreFuture};
-
-/// The extension of a file that is being written.
-pub const PARTIAL: &str = "kv-partial";
+use crate::store::{FileInfo, Listing, PARTIAL, Store, StoreFuture};
 
 pub struct LocalStore;
 

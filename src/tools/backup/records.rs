@@ -26,19 +26,28 @@ pub fn newest(recorded_ms: Option<u64>, taken_ms: u64) -> u64 {
     recorded_ms.filter(|recorded_ms| (taken_ms..=now_ms()).contains(recorded_ms)).unwrap_or(taken_ms)
 }
 
-/// Adds the place if it is new. A failure is only a warning, because the backup does not depend on the record.
+/// A failure is only a warning, because the backup does not depend on the record.
 pub async fn record_place(client: &Client, place: &Place, change: impl Fn(&mut BackupPlace)) {
+    if let Err(error) = update_place(client, place, now_ms(), change).await {
+        note(format_args!("warning: the cluster has not updated its metrics of {}: {error}", place.canonical_name()));
+    }
+}
+
+/// Adds the place if it is new.
+pub async fn update_place(
+    client: &Client,
+    place: &Place,
+    now_ms: u64,
+    change: impl Fn(&mut BackupPlace),
+) -> Result<(), CliError> {
     let name = place.canonical_name();
     let update = |BackupPlaces { places }: &mut BackupPlaces| {
         if places.len() >= BackupPlaces::PLACES_MAX && !places.contains_key(&name) {
             let reason = "it has too many places; remove the retired ones with `kv-cli backups PLACE --forget`";
             return Err(CliError::Usage(reason.into()));
         }
-        let new = BackupPlace { added_ms: now_ms(), taken_ms: None, pruning_failed: false };
-        change(places.entry(name.clone()).or_insert(new));
+        change(places.entry(name.clone()).or_insert(BackupPlace::new(now_ms)));
         Ok(())
     };
-    if let Err(error) = (Tree { client, sync: true }).update(BackupPlaces::PATH, update).await.flatten() {
-        note(format_args!("warning: the cluster has not updated its metrics of {name}: {error}"));
-    }
+    Tree { client, sync: true }.update(BackupPlaces::PATH, update).await.flatten()
 }

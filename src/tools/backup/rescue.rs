@@ -1,10 +1,10 @@
-//! Writes a backup of keys that are read from a stopped node.
+//! Writes a backup of keys that are read without a cluster: from a stopped node, or from a replayed archive.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use kv_cli_runtime::{CliError, CliFuture, Interrupt, Name, Progress, count};
+use kv_cli_runtime::{CliError, CliFuture, Interrupt, Name, Progress, count, note};
 use kv_core::key::Key;
 use kv_core::transfer::Objects;
 
@@ -14,9 +14,10 @@ use crate::folder::BackupWriter;
 use crate::gap::{Gap, Scope};
 use crate::manifest::Manifest;
 use crate::metadata::Metadata;
-use crate::objects::{Entry, count_keys, entry_bytes};
+use crate::objects::{Chunk, Entry, count_keys, entry_bytes};
 use crate::place::Place;
 use crate::series_writer::{Mode, SeriesWriter};
+use crate::stored::{Reader, StoredBackup};
 
 const CHUNK_BYTES: u64 = 1 << 20;
 const CHUNK_ENTRIES: usize = 4096;
@@ -31,13 +32,27 @@ pub struct Contents {
     pub manifest: Manifest,
     pub metadata: Metadata,
     pub sources: Vec<ReadPage>,
+    pub other_keys: Option<OtherKeys>,
+}
+
+/// The keys of another backup, except those of some buckets.
+pub struct OtherKeys {
+    pub backup: StoredBackup,
+    pub objects: Reader,
+    pub excluded: BTreeSet<Bytes>,
+    /// Printed if there are any.
+    pub found_note: String,
 }
 
 struct Cursor {
-    read: ReadPage,
+    source: Source,
     entries: VecDeque<Entry>,
-    /// `None` after the last page.
-    next: Option<Option<Bytes>>,
+}
+
+enum Source {
+    /// With the cursor of the next page, which is `None` after the last.
+    Pages(ReadPage, Option<Option<Bytes>>),
+    Backup(Box<OtherKeys>),
 }
 
 /// The number and the first names of the keys that exist but cannot be read, by bucket.
@@ -61,7 +76,9 @@ impl Destination {
     /// Returns the manifest and the backup's directory. After an error, there is no backup.
     pub fn write(self, contents: Contents) -> CliFuture<'static, (Manifest, PathBuf)> {
         Box::pin(async move {
-            let Contents { mut manifest, metadata, sources } = contents;
+            let Contents { mut manifest, metadata, sources, other_keys } = contents;
+            let sources = sources.into_iter().map(|read| Source::Pages(read, Some(None)));
+            let sources = sources.chain(other_keys.map(|keys| Source::Backup(keys.into()))).collect();
             let interrupt = &mut Interrupt::listen()?;
             match self {
                 Destination::Plain(mut writer, path) => {
@@ -88,7 +105,7 @@ impl Destination {
 
 /// Merges the sources in the order of a backup. The segments of a collection have one key, so they stay together.
 async fn copy(
-    sources: Vec<ReadPage>,
+    sources: Vec<Source>,
     manifest: &mut Manifest,
     interrupt: &mut Interrupt,
     mut write: impl AsyncFnMut(Vec<Entry>) -> Result<u64, CliError>,
@@ -98,16 +115,23 @@ async fn copy(
     let mut progress = Progress::of_partitions();
     // Sorted by their first entries, from the last to the first.
     let mut cursors: Vec<Cursor> = vec![];
-    let mut requeue = |cursors: &mut Vec<Cursor>, mut cursor: Cursor| -> Result<(), CliError> {
-        cursor.fill(&mut lost)?;
+    let requeue = |cursors: &mut Vec<Cursor>, cursor: Cursor| {
         if let Some((key, _)) = cursor.entries.front() {
             let at = cursors.partition_point(|other| compare(&other.entries[0].0, key, partitions).is_ge());
             cursors.insert(at, cursor);
         }
-        Ok(())
     };
-    for read in sources {
-        requeue(&mut cursors, Cursor { read, entries: VecDeque::new(), next: Some(None) })?;
+    for source in sources {
+        let mut cursor = Cursor { source, entries: VecDeque::new() };
+        interrupt.cancels(cursor.fill(&mut lost)).await?;
+        if let Source::Backup(keys) = &cursor.source
+            && !cursor.entries.is_empty()
+        {
+            note(&keys.found_note);
+            // The age of these keys decides whether a restore could resurrect deleted ones.
+            manifest.taken_ms = manifest.taken_ms.min(keys.backup.manifest.taken_ms);
+        }
+        requeue(&mut cursors, cursor);
     }
     let mut chunk = vec![];
     let mut chunk_bytes = 0;
@@ -115,7 +139,10 @@ async fn copy(
         chunk_bytes += entry_bytes(&cursor.entries[0]);
         let partition = cursor.entries[0].0.token().partition(partitions);
         chunk.extend(cursor.entries.pop_front());
-        requeue(&mut cursors, cursor)?;
+        if cursor.entries.is_empty() {
+            interrupt.cancels(cursor.fill(&mut lost)).await?;
+        }
+        requeue(&mut cursors, cursor);
         if cursors.is_empty() || chunk_bytes >= CHUNK_BYTES || chunk.len() >= CHUNK_ENTRIES {
             let keys = count_keys(&chunk);
             manifest.longest_names.get_or_insert_default().include(&chunk);
@@ -131,18 +158,42 @@ async fn copy(
 }
 
 impl Cursor {
-    fn fill(&mut self, lost: &mut LostKeys) -> Result<(), CliError> {
-        while self.entries.is_empty()
-            && let Some(after) = self.next.take()
-        {
-            let page = (self.read)(after)?;
-            for stored in &page.unreadable {
-                lost.add(Key::from_stored(stored).map_or_else(|| Key::bare(stored.clone()), |(_, key)| key));
-            }
-            self.entries = page.objects.into();
-            self.next = page.next.map(Some);
+    async fn fill(&mut self, lost: &mut LostKeys) -> Result<(), CliError> {
+        while self.entries.is_empty() {
+            let entries = match &mut self.source {
+                Source::Pages(read, next) => {
+                    let Some(after) = next.take() else { break };
+                    let page = read(after)?;
+                    for stored in &page.unreadable {
+                        lost.add(Key::from_stored(stored).map_or_else(|| Key::bare(stored.clone()), |(_, key)| key));
+                    }
+                    *next = page.next.map(Some);
+                    page.objects
+                }
+                Source::Backup(keys) => {
+                    let Some(entries) = keys.next().await? else { break };
+                    entries
+                }
+            };
+            self.entries = entries.into();
         }
         Ok(())
+    }
+}
+
+impl OtherKeys {
+    async fn next(&mut self) -> Result<Option<Vec<Entry>>, CliError> {
+        match (self.objects.next().await?, self.objects.damage()) {
+            (None, None) => Ok(None),
+            (Some(Chunk::Intact(mut entries, _)), _) => {
+                entries.retain(|(key, _)| !self.excluded.contains(&key.bucket));
+                Ok(Some(entries))
+            }
+            (_, damage) => Err(self.backup.directory().error(format!(
+                "the backup is corrupt or truncated: {}. With --bucket, a transactional bucket does not need it",
+                damage.unwrap_or("a chunk is malformed")
+            ))),
+        }
     }
 }
 

@@ -18,11 +18,10 @@ use kv_core::id::ClusterId;
 use kv_core::sort::ColdSort;
 use ring::rand::{SystemRandom, generate};
 
-use crate::local::PARTIAL;
 use crate::manifest::{Base, MANIFEST, Manifest, to_json};
 use crate::metadata::METADATA;
 use crate::place::Place;
-use crate::store::FileInfo;
+use crate::store::{FileInfo, PARTIAL};
 
 pub mod pruning;
 #[cfg(test)]

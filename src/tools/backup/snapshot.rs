@@ -55,7 +55,7 @@ impl Snapshot {
     /// Reading fails after the last page if the backup has a gap that `matters`.
     pub async fn open(backup: &StoredBackup, matters: fn(&Gap) -> bool) -> Result<Snapshot, CliError> {
         let gaps = backup.manifest.gaps.iter().filter(|gap| matters(gap)).cloned().collect();
-        let source = Source::Folder { path: backup.directory().path.clone(), objects: backup.objects().await?, gaps };
+        let source = Source::Folder { path: backup.path.clone(), objects: backup.objects().await?, gaps };
         Ok(Snapshot { source, partitions: backup.manifest.partitions, now_ms: now_ms(), partial: None })
     }
 

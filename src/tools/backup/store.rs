@@ -8,6 +8,9 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+/// The extension of a local file that is being written.
+pub const PARTIAL: &str = "kv-partial";
+
 pub type StoreFuture<'a, T> = BoxFuture<'a, io::Result<T>>;
 
 /// Every operation sees the effects of those that finished before it began. [`io::ErrorKind::TimedOut`] means an

@@ -1,6 +1,6 @@
 //! Opens and reads a backup of any format.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kv_cli_runtime::{CliError, note};
 
@@ -19,6 +19,8 @@ pub struct StoredBackup {
     pub manifest: Manifest,
     files: Files,
     base: Option<Box<StoredBackup>>,
+    /// For messages.
+    pub path: PathBuf,
 }
 
 pub enum Reader {
@@ -74,7 +76,7 @@ impl StoredBackup {
     /// Fails if the backup has a gap that `matters`.
     pub fn check_complete(&self, matters: impl Fn(&Gap) -> bool) -> Result<(), CliError> {
         match describe_gaps(self.manifest.gaps.iter().filter(|gap| matters(gap))) {
-            Some(gaps) => Err(self.directory().error(format!("the backup {gaps}"))),
+            Some(gaps) => Err(CliError::file(&self.path, format!("the backup {gaps}"))),
             None => Ok(()),
         }
     }
@@ -86,7 +88,13 @@ impl StoredBackup {
             return Err(directory.error("the backup is encrypted; pass its key with --key-file"));
         }
         let codec = if manifest.is_encrypted() { codec.clone() } else { Codec::default() };
-        Ok(Some(StoredBackup { manifest, files: Files { directory, codec }, base: None }))
+        Ok(Some(StoredBackup { manifest, path: directory.path.clone(), files: Files { directory, codec }, base: None }))
+    }
+
+    /// For a temporary backup, whose own path means nothing to the user.
+    #[must_use]
+    pub fn shown_as(self, path: PathBuf) -> StoredBackup {
+        StoredBackup { path, ..self }
     }
 
     pub fn directory(&self) -> &Place {

@@ -1,10 +1,14 @@
 //! `kv-cli backup`: takes an online backup of a cluster.
 
-use std::path::{Path, PathBuf};
+mod follow;
 
-use clap::Args;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
 use futures_util::FutureExt;
 use kv_admin::Tree;
+use kv_backup::codec::Codec;
 use kv_backup::folder::BackupWriter;
 use kv_backup::gap::describe_gaps;
 use kv_backup::job::BackupJob;
@@ -16,8 +20,10 @@ use kv_backup::series::Series;
 use kv_backup::series::pruning::Retention;
 use kv_backup::series_writer::Mode;
 use kv_backup::source::Source;
+use kv_cli_runtime::duration::duration;
 use kv_cli_runtime::{CliError, Exit, Interrupt, count, note};
 use kv_client::Client;
+use kv_core::bucket::parse_size;
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
@@ -41,18 +47,23 @@ incomplete. It prunes nothing, and the exit code is 2. The exit code is 5 if S3 
 With --series, PLACE holds many compressed backups. Each stores only what changed since the last full one, unless a \
 new full one is cheaper. S3 uses AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
 
+With --follow, the command runs until it is stopped. It archives every write to the transactional buckets within \
+seconds, so that `kv-cli restore --at` can return to any moment. It also adds a backup to the series at each --every, \
+and only those backups have the other buckets. --keep N then keeps N backups, and the archive since the oldest of them.
+
 Use `kv-cli restore` to restore it. Tombstones are kept for reap.grace (one day by default), and restoring an older \
 backup into the same cluster can resurrect deleted keys. Back up more often than that.
 
 Examples:
   kv-cli backup /backups/shop-$(date +%F)
   kv-cli backup s3://backups/shop --series --keep 28 --key-file backup.key
+  kv-cli backup s3://backups/shop --follow --keep 28
   kv-cli backup monday --mib-per-s 50      limit the load on the nodes
   kv-cli backup node2 --node 2             only node 2's partitions";
 
 /// Take an online backup of the cluster
 #[derive(Args, Debug)]
-#[command(after_help = AFTER_HELP)]
+#[command(after_help = AFTER_HELP, group(ArgGroup::new("many").args(["series", "follow"]).multiple(true)))]
 pub struct Backup {
     /// Directory to create, or s3://BUCKET/PREFIX
     #[arg(value_parser = path())]
@@ -60,12 +71,22 @@ pub struct Backup {
     /// Add a full or differential backup to the series in PLACE
     #[arg(long, conflicts_with = "node")]
     series: bool,
+    /// Archive the transactional buckets continuously, and add backups to the series in PLACE
+    #[arg(long, conflicts_with = "node")]
+    follow: bool,
+    /// With --follow, the time between two backups [default: 6h]
+    #[arg(long, value_name = "DURATION", requires = "follow", conflicts_with = "node", value_parser = duration)]
+    every: Option<Duration>,
+    /// With --follow, how much of each bucket's log the nodes keep for an outage of the archiver [default: 256MiB]
+    #[arg(long, value_name = "SIZE", requires = "follow", conflicts_with = "node")]
+    #[arg(value_parser = |text: &str| parse_size(text).ok_or("expected a size such as 512MiB or 2GiB"))]
+    log_size: Option<u64>,
     /// Afterwards, delete all but the newest N complete backups and the full ones that they need
-    #[arg(long, value_name = "N", requires = "series", conflicts_with = "node")]
+    #[arg(long, value_name = "N", requires = "many", conflicts_with = "node")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// Take a full backup, for example to change the encryption key
-    #[arg(long, requires = "series")]
+    #[arg(long, requires = "many")]
     full: bool,
     #[command(flatten)]
     key: KeyOption,
@@ -82,22 +103,39 @@ impl Backup {
         let place = Place::open(&self.place)?;
         let codec = self.key.codec()?;
         let interrupt = &mut Interrupt::listen()?;
+        if self.follow {
+            return self.follow(&connection, &place, &codec, interrupt, output).await;
+        }
         let is_plain = place.is_local() && !self.series && !codec.encrypts();
         let plain = is_plain.then(|| BackupWriter::begin(&self.place)).transpose()?;
         let client = interrupt.cancels(connection.connect(None)).await?;
-        // The age of a schedule must grow even if none of its backups ever succeeds.
-        if self.keep.is_some() {
-            interrupt.cancels(record_place(&client, &place, |_| {}).map(Ok)).await?;
-        }
         let mode = match (self.series, self.full) {
             (false, _) => Mode::First,
             (true, true) => Mode::Full,
             (true, false) => Mode::Cheapest,
         };
         let job = BackupJob { client: &client, place: &place, nodes: &self.node, mib_per_s: self.mib_per_s };
+        self.take(&job, plain, &codec, mode, interrupt, output).await
+    }
+
+    /// Takes one backup, records it and prunes the series.
+    async fn take(
+        &self,
+        job: &BackupJob<'_>,
+        plain: Option<BackupWriter>,
+        codec: &Codec,
+        mode: Mode,
+        interrupt: &mut Interrupt,
+        output: &mut Output,
+    ) -> Result<Exit, CliError> {
+        let BackupJob { client, place, .. } = *job;
+        // The age of a schedule must grow even if none of its backups ever succeeds.
+        if self.keep.is_some() {
+            interrupt.cancels(record_place(client, place, |_| {}).map(Ok)).await?;
+        }
         let (source, name) = match plain {
             Some(writer) => (job.write_plain(writer, interrupt).await?, None),
-            None => job.write_series(&codec, mode, interrupt).await.map(|(it, name)| (it, Some(name)))?,
+            None => job.write_series(codec, mode, interrupt).await.map(|(it, name)| (it, Some(name)))?,
         };
         let folder = name.as_ref().map_or(self.place.clone(), |name| self.place.join(name));
         losses::warn(&source.manifest.losses);
@@ -109,17 +147,17 @@ impl Backup {
         }
         let taken_ms = source.manifest.taken_ms;
         if self.node.is_empty()
-            && let Err(error) = record_backup(&client, taken_ms).await
+            && let Err(error) = record_backup(client, taken_ms).await
         {
             note(format_args!("warning: the backup is complete, but the cluster has not recorded its time: {error}"));
         }
-        if self.series {
-            record_place(&client, &place, |record| record.taken_ms = Some(newest(record.taken_ms, taken_ms))).await;
+        if self.series || self.follow {
+            record_place(client, place, |record| record.taken_ms = Some(newest(record.taken_ms, taken_ms))).await;
         }
         let mut pruned = Ok(None);
         if let Some((name, keep)) = name.zip(self.keep) {
-            pruned = interrupt.cancels(prune(&client, &place, &name, &source.manifest, keep)).await;
-            record_place(&client, &place, |record| record.pruning_failed = !matches!(pruned, Ok(Some(_)))).await;
+            pruned = interrupt.cancels(prune(client, place, &name, &source.manifest, keep)).await;
+            record_place(client, place, |record| record.pruning_failed = !matches!(pruned, Ok(Some(_)))).await;
         }
         let pruned = pruned.map(Option::unwrap_or_default);
         print(&source, &folder, pruned.as_deref().unwrap_or_default(), output);

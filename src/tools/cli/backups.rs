@@ -4,23 +4,35 @@ use std::path::PathBuf;
 
 use clap::Args;
 use kv_admin::Tree;
+use kv_archive::archiver::describe_coverage;
+use kv_archive::format::{DIRECTORY, Directory};
+use kv_archive::index::{BadFiles, Index};
+use kv_archive::time::format_ms;
+use kv_archive::window::Window;
+use kv_backup::codec::Codec;
 use kv_backup::gap::describe_gaps;
 use kv_backup::manifest::{MANIFEST, Manifest};
 use kv_backup::place::Place;
 use kv_backup::series::{Series, State, rfc3339};
-use kv_cli_runtime::{CliError, Exit, note};
+use kv_cli_runtime::{CliError, Exit, note, now_ms};
 use kv_coordination::registry::BackupPlaces;
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
 use crate::options::path;
 use crate::output::Output;
-use crate::table::{Table, bytes};
+use crate::table::{Table, bytes, uptime};
+
+/// The shards are confirmed at slightly different times.
+const BUCKET_LEAD_MS_MAX: u64 = 10_000;
 
 const AFTER_HELP: &str = "\
 Lists the complete backups, oldest first. It needs neither a cluster nor the encryption key. KEYS includes tombstones, \
 and STORED is the size of the backup's own objects. The exit code is 1 if there is no backup, and 2 if one is \
 incomplete, or lacks a file or its base. `kv-cli restore PLACE/NAME --check` also verifies the contents.
+
+For the archive of `kv-cli backup --follow`, it shows the times that `kv-cli restore --at` accepts. The exit code is 2 \
+if a file of the archive is missing or has the wrong size.
 
 Examples:
   kv-cli backups /backups/shop
@@ -88,8 +100,14 @@ impl Backups {
                 State::Unfinished | State::Intact(_) => {}
             }
         }
+        let root = Directory { place: place.child(DIRECTORY), codec: Codec::default() };
+        let archive = Index::list(&root, &BadFiles::new()).await?;
+        for damage in &archive.damage {
+            note(format_args!("error: the archive is damaged: {damage}"));
+        }
         if output.is_json() {
             output.json(&json!({
+                "archive": (!archive.is_empty()).then(|| archive_as_json(&archive)),
                 "backups": Vec::from_iter(backups.iter().map(as_json)),
                 "incomplete": Vec::from_iter(incomplete.iter().map(as_json)),
                 "damaged": damaged,
@@ -107,7 +125,11 @@ impl Backups {
             }
             output.table(&table);
         }
-        Ok(match (damaged.is_empty() && incomplete.is_empty(), backups.is_empty()) {
+        if !output.is_json() && !archive.is_empty() {
+            print_archive(&archive, output.paragraph());
+        }
+        let is_intact = damaged.is_empty() && incomplete.is_empty() && archive.damage.is_empty();
+        Ok(match (is_intact, backups.is_empty() && archive.window().latest().is_none()) {
             (false, _) => Exit::Usage,
             (true, true) => Exit::NotFound,
             (true, false) => Exit::Done,
@@ -121,4 +143,45 @@ fn as_json((name, backup): &(&str, &Manifest)) -> serde_json::Value {
         "taken_ms": backup.taken_ms, "stored_bytes": backup.stored_bytes(), "encrypted": backup.is_encrypted(),
         "gaps": backup.gaps,
     })
+}
+
+fn print_archive(archive: &Index, output: &mut Output) {
+    let mut print_window = |title: &str, window: &Window| {
+        if window.periods().is_empty() {
+            output.line(format_args!("{title}: none"));
+        }
+        for period in window.periods() {
+            let age = uptime(now_ms().saturating_sub(period.end) / 1000);
+            output.line(format_args!(
+                "{title}: {} to {} ({age} ago)",
+                format_ms(period.start),
+                format_ms(period.end - 1)
+            ));
+        }
+    };
+    let whole = archive.window();
+    print_window("recovery window", &whole);
+    // A gap in one bucket does not affect a restore of another.
+    let has_gaps = whole.periods().len() != 1 || !archive.damage.is_empty();
+    let is_ahead = |window: &Window| window.latest() > whole.latest().map(|latest_ms| latest_ms + BUCKET_LEAD_MS_MAX);
+    for bucket in archive.buckets() {
+        let window = archive.window_of(bucket);
+        if has_gaps || is_ahead(&window) {
+            print_window(&format!("  with --bucket {bucket}"), &window);
+        }
+    }
+    if let Some((_, catalog)) = archive.catalogs.last_key_value() {
+        output.line(describe_coverage(catalog));
+    }
+}
+
+fn archive_as_json(archive: &Index) -> serde_json::Value {
+    let periods = |window: Window| {
+        Vec::from_iter(
+            window.periods().iter().map(|period| json!({ "from_ms": period.start, "until_ms": period.end - 1 })),
+        )
+    };
+    let buckets =
+        archive.buckets().into_iter().map(|bucket| (bucket.clone(), periods(archive.window_of(bucket)).into()));
+    json!({ "window": periods(archive.window()), "buckets": serde_json::Map::from_iter(buckets), "damaged": archive.damage })
 }

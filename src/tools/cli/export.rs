@@ -18,7 +18,7 @@ use kv_import::export::source::Source;
 use kv_rdb::Version;
 
 use crate::connection::ConnectOptions;
-use crate::options::{KeyOption, name, path};
+use crate::options::{KeyOption, TimeOptions, name, path};
 
 const RDB_VERSIONS: [&str; 6] = ["9", "10", "11", "12", "14", "80"];
 
@@ -43,7 +43,8 @@ Examples:
   kv-cli export -o default.jsonl
   kv-cli export --bucket carts | gzip > carts.jsonl.gz
   kv-cli export --servers old:8000 | kv-cli import - --servers new:8000
-  kv-cli export --backup monday --prefix ann | kv-cli import -    rewrite old values";
+  kv-cli export --backup monday --prefix ann | kv-cli import -    rewrite old values
+  kv-cli export --backup shop --at '10m ago' --prefix ann         read one from an archive";
 
 /// Export a bucket's keys and values as JSON Lines, or as an RDB file for Redis
 #[derive(Args, Debug)]
@@ -73,6 +74,8 @@ pub struct Export {
     backup: Option<PathBuf>,
     #[command(flatten)]
     key: KeyOption,
+    #[command(flatten)]
+    time: TimeOptions,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug, ValueEnum)]
@@ -105,8 +108,20 @@ impl Export {
         if self.rdb_version.is_some() && format != Format::Rdb {
             return Err(CliError::Usage("--rdb-version needs --format rdb".into()));
         }
+        let bucket = self.bucket.clone().unwrap_or(Name::new(DEFAULT_BUCKET));
+        let only_bucket = if format == Format::Rdb { self.bucket.as_ref() } else { Some(&bucket) };
+        let recovered;
+        let stored;
         let backup = match &self.backup {
-            Some(place) => Some(StoredBackup::open(place, &self.key.codec()?).await?),
+            Some(place) if self.time.is_set() => {
+                recovered = self.time.recover(place, &self.key, only_bucket).await?;
+                recovered.as_ref().map(|recovered| &recovered.backup)
+            }
+            Some(place) => {
+                stored = StoredBackup::open(place, &self.key.codec()?).await?;
+                Some(&stored)
+            }
+            None if self.time.is_set() => return Err(CliError::Usage("--at and --before-flush need --backup".into())),
             None if self.key.is_set() => {
                 return Err(CliError::Usage("--key-file needs --backup; an export is not encrypted".into()));
             }
@@ -115,7 +130,7 @@ impl Export {
         let mut interrupt = if is_standard(&self.output) { Interrupt::ctrl_c()? } else { Interrupt::listen()? };
         let mut target = Target::open(&self.output).map_err(|error| self.write_error(error))?;
         let origin = async {
-            match &backup {
+            match backup {
                 Some(backup) => Ok(Origin::Backup(backup)),
                 None => connection.connect(None).await.map(Origin::Cluster),
             }
@@ -123,7 +138,6 @@ impl Export {
         if format == Format::Rdb {
             return self.write_rdb(origin, target, interrupt).await;
         }
-        let bucket = self.bucket.clone().unwrap_or(Name::new(DEFAULT_BUCKET));
         let mut source = Source::open(origin.await?, bucket.clone().into(), self.prefix.clone().into()).await?;
         let mut progress = Progress::of_partitions();
         loop {

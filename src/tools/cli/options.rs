@@ -4,7 +4,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser};
+use kv_archive::recovery::{Recovered, Recovery};
+use kv_archive::time::{self, PointInTime, format_ms};
 use kv_backup::codec::Codec;
+use kv_backup::place::Place;
 use kv_cli_runtime::{CliError, Name, quoted};
 use kv_client::QuorumSize;
 use kv_config::resolve;
@@ -105,6 +108,46 @@ impl KeyOption {
 
     pub fn codec(&self) -> Result<Codec, CliError> {
         self.key_file.as_deref().map_or(Ok(Codec::default()), Codec::with_key_file)
+    }
+}
+
+/// Selects a moment of an archive in place of a backup.
+#[derive(Args, Debug)]
+pub struct TimeOptions {
+    /// Use the archive's state at this time: RFC 3339, a local time, such as '10m ago', or latest
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    at: Option<PointInTime>,
+    /// Use the archive's state before the last FLUSHDB or FLUSHALL (until --at), of the buckets that it emptied
+    #[arg(long)]
+    before_flush: bool,
+}
+
+impl TimeOptions {
+    pub fn is_set(&self) -> bool {
+        self.at.is_some() || self.before_flush
+    }
+
+    /// `None` without these options. Without a bucket, it replays all.
+    pub async fn recover(
+        &self,
+        place: &Path,
+        key: &KeyOption,
+        bucket: Option<&Name>,
+    ) -> Result<Option<Recovered>, CliError> {
+        if !self.is_set() {
+            return Ok(None);
+        }
+        let bucket = bucket.map(|bucket| String::from_utf8_lossy(bucket.as_ref()));
+        let TimeOptions { at, before_flush } = *self;
+        let recovery =
+            Recovery { place: Place::open(place)?, codec: key.codec()?, at, before_flush, bucket: bucket.as_deref() };
+        Box::pin(recovery.run()).await.map(Some)
+    }
+
+    /// The options that select the same state again, for use in suggested commands.
+    pub fn as_arguments(&self, recovered: Option<&Recovered>) -> String {
+        let Some(recovered) = recovered else { return String::new() };
+        format!(" --at {}{}", format_ms(recovered.time_ms), if self.before_flush { " --before-flush" } else { "" })
     }
 }
 

@@ -2,12 +2,14 @@
 
 mod checks;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use kv_admin::{EvictionCheck, Tree};
+use kv_archive::recovery::Recovered;
 use kv_backup::manifest::Manifest;
 use kv_backup::metadata::Metadata;
+use kv_backup::place::Place;
 use kv_backup::restore::buckets::{self, read_target};
 use kv_backup::restore::{Names, Policy, Report, indexes, limits, metadata, objects};
 use kv_backup::stored::StoredBackup;
@@ -24,7 +26,7 @@ use serde_json::json;
 use self::checks::check_buckets;
 use crate::bucket::note_if_mistaken;
 use crate::connection::ConnectOptions;
-use crate::options::{KeyOption, name, path};
+use crate::options::{KeyOption, TimeOptions, name, path};
 use crate::output::Output;
 
 const WHOLE_BACKUP_OPTIONS: [&str; 4] = ["check", "data_only", "overwrite_metadata", "force"];
@@ -48,8 +50,13 @@ age.
 FLUSHDB. To recover values that were overwritten, import them:
   kv-cli export --backup monday --bucket carts --prefix ann | kv-cli import -
 
+--at and --before-flush read the archive that `kv-cli backup --follow` has written. They first replay it in a \
+temporary directory, which needs about three times the size of the data; TMPDIR selects it.
+
 Examples:
   kv-cli restore monday
+  kv-cli restore shop --before-flush       undo the last FLUSHDB or FLUSHALL
+  kv-cli restore shop --at '10m ago' --bucket db1 --into db9
   kv-cli restore s3://backups/shop --key-file backup.key
   kv-cli restore monday --bucket db1 --into db9
   kv-cli restore monday --check            verify the backup without restoring it
@@ -64,8 +71,10 @@ pub struct Restore {
     folder: PathBuf,
     #[command(flatten)]
     key: KeyOption,
+    #[command(flatten)]
+    time: TimeOptions,
     /// Copy only this bucket, as new writes into an empty bucket
-    #[arg(long, conflicts_with_all = WHOLE_BACKUP_OPTIONS, value_parser = name())]
+    #[arg(long, conflicts_with_all = &WHOLE_BACKUP_OPTIONS[1..], value_parser = name())]
     bucket: Option<Name>,
     /// The bucket that receives the keys [default: the same as --bucket]
     #[arg(long, value_name = "BUCKET", requires = "bucket", conflicts_with_all = WHOLE_BACKUP_OPTIONS)]
@@ -98,9 +107,33 @@ pub struct Restore {
 impl Restore {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         note_if_mistaken(self.into.as_ref());
-        let backup = StoredBackup::open(&self.folder, &self.key.codec()?).await?;
-        if let Some(source) = &self.bucket {
-            return self.restore_bucket(&backup, source, &connection, output).await;
+        if self.check && self.bucket.is_some() && !self.time.is_set() {
+            return Err(CliError::Usage(
+                "--check cannot be used with --bucket, except with --at or --before-flush".into(),
+            ));
+        }
+        let Some(recovered) = self.time.recover(&self.folder, &self.key, self.bucket.as_ref()).await? else {
+            let backup = StoredBackup::open(&self.folder, &self.key.codec()?).await?;
+            note_archive(&self.folder).await;
+            return self.restore(&backup, None, connection, output).await;
+        };
+        let exit = self.restore(&recovered.backup, Some(&recovered), connection, output).await?;
+        if self.check && !recovered.damage.is_empty() {
+            return Err(CliError::file(&self.folder, "this state is intact, but other files of the archive are not"));
+        }
+        Ok(exit)
+    }
+
+    async fn restore(
+        &self,
+        backup: &StoredBackup,
+        recovered: Option<&Recovered>,
+        connection: ConnectOptions,
+        output: &mut Output,
+    ) -> Result<Exit, CliError> {
+        let at_ms = recovered.map(|recovered| recovered.time_ms);
+        if let Some(source) = self.bucket.as_ref().filter(|_| !self.check) {
+            return self.restore_bucket(backup, at_ms, source, &connection, output).await;
         }
         let manifest = &backup.manifest;
         let mut reader = backup.objects().await?;
@@ -108,12 +141,12 @@ impl Restore {
         metadata.iter().for_each(Metadata::warn_if_incomplete);
         let client = if self.check { None } else { Some(connection.connect(None).await?) };
         let mut interrupt = Interrupt::listen()?;
-        let advised = |error| self.advised(error, &connection.as_arguments(None));
+        let advised = |error| self.advised(error, &self.time.as_arguments(recovered), &connection.as_arguments(None));
         let mut report = Report::default();
         let mut target = None;
         if let Some(client) = client {
             let held_ms = if self.force { None } else { Some(held_ms(&client, manifest).await) };
-            let restored = self.restore_metadata(&client, &backup, metadata.as_ref(), held_ms, &mut interrupt).await;
+            let restored = self.restore_metadata(&client, backup, metadata.as_ref(), held_ms, &mut interrupt).await;
             report = restored.map_err(advised)?;
             note_kept(&report.kept);
             let evictions = EvictionCheck::start(&client).await;
@@ -147,9 +180,9 @@ impl Restore {
         let unchanged_keys = target.as_ref().map_or(0, |target| target.existing.count());
         if output.is_json() {
             output.json(&json!({
-                "folder": backup.directory().path.to_string_lossy(), "manifest": manifest, "keys": keys,
+                "folder": backup.path.to_string_lossy(), "manifest": manifest, "keys": keys,
                 "merged": !self.check, "intact": is_intact, "restored": report.restored, "kept": report.kept,
-                "complete": is_complete, "unchanged_keys": unchanged_keys,
+                "complete": is_complete, "unchanged_keys": unchanged_keys, "at_ms": at_ms,
             }));
         } else {
             self.print(manifest, &report.restored, is_intact && is_complete, &progress, output);
@@ -178,6 +211,7 @@ impl Restore {
     async fn restore_bucket(
         &self,
         backup: &StoredBackup,
+        at_ms: Option<u64>,
         source: &Name,
         connection: &ConnectOptions,
         output: &mut Output,
@@ -207,9 +241,9 @@ impl Restore {
         let complete = complete.and(indexed);
         if output.is_json() {
             output.json(&json!({
-                "folder": backup.directory().path.to_string_lossy(), "bucket": source.as_json(),
+                "folder": backup.path.to_string_lossy(), "bucket": source.as_json(),
                 "into": target.as_json(), "keys": restored, "skipped": existing, "expired": expired,
-                "complete": complete.is_ok(),
+                "complete": complete.is_ok(), "at_ms": at_ms,
             }));
         } else {
             let skipped = if existing > 0 { format!(", {existing} already present") } else { String::new() };
@@ -268,13 +302,13 @@ impl Restore {
         Ok(report)
     }
 
-    /// `cluster` holds the connection options to repeat in suggested commands.
-    fn advised(&self, error: CliError, cluster: &str) -> CliError {
+    /// `time` and `cluster` hold the options to repeat in suggested commands.
+    fn advised(&self, error: CliError, time: &str, cluster: &str) -> CliError {
         let error = match error {
             CliError::Client(error) if !error.is_denied() => error,
             other => return other,
         };
-        let folder = quoted(self.folder.display().to_string()) + &self.key.as_argument();
+        let folder = quoted(self.folder.display().to_string()) + &self.key.as_argument() + time;
         let advice = match &error {
             ClientError::Failure(Failure::Outdated { .. }) => format!(
                 "To restore anyway: kv-cli restore {folder} --force{cluster}\nTo import values as new writes: kv-cli \
@@ -305,6 +339,14 @@ impl Restore {
         if !restored.indexes.is_empty() {
             output.line(format_args!("restored: {}", count(restored.indexes.len(), "index definition")));
         }
+    }
+}
+
+async fn note_archive(path: &Path) {
+    if let Ok(place) = Place::open(path)
+        && place.list().await.is_ok_and(|listing| listing.directories.contains(kv_archive::format::DIRECTORY))
+    {
+        note("note: this place also has an archive, which may have later writes; --at latest restores those");
     }
 }
 

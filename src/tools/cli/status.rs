@@ -7,7 +7,7 @@ use kv_admin::Tree;
 use kv_admin::members::{ask_all, failure_reason};
 use kv_cli_runtime::{CliError, Exit, now_ms};
 use kv_client::{Client, ClientError};
-use kv_coordination::registry::LastBackup;
+use kv_coordination::registry::{ArchiveReport, BackupPlaces, LastBackup};
 use kv_core::id::NodeId;
 use kv_core::impairment::{Fitness, Impairment};
 use kv_core::ring::{Member, Ring};
@@ -70,10 +70,11 @@ impl Status {
         let running = Vec::from_iter(statuses(&reports));
         let best_connected =
             running.iter().min_by_key(|status| (!status.leased, status.peers.iter().filter(|peer| !peer.up).count()));
-        let (listeners, service, backup, impaired, links, indexes, mut problems) = tokio::join!(
+        let (listeners, service, backup, archives, impaired, links, indexes, mut problems) = tokio::join!(
             Listeners::ask(&client, up.iter().copied()),
             service(&client, &up),
             last_backup(&client),
+            archives(&client),
             impairments::ask(&client, up.clone()),
             impairments::broken_links(&client, &running),
             indexes::reports(&client, best_connected.map(|status| status.node)),
@@ -97,6 +98,7 @@ impl Status {
                 "impaired_nodes": impaired, "shards": shards, "recovery": problems, "indexes": indexes,
                 "non_atomic_transactions": groups::non_atomic(&stats), "internal_errors": internal_errors::find(&stats),
                 "last_backup": backup.flatten().map(|last| json!({ "taken_ms": last.taken_ms, "age_s": age_s(last) })),
+                "archives": archives,
             }));
             return Ok(Exit::Done);
         }
@@ -106,6 +108,15 @@ impl Status {
             None => String::new(),
         };
         output.line(format_args!("cluster {}, ring epoch {}{backup}", ring.cluster, ring.ring.epoch));
+        for ArchiveReport { place, window, age_s, length_s } in &archives {
+            let age = uptime(*age_s);
+            match window.from_ms {
+                Some(_) => {
+                    output.line(format_args!("archive {place}: window of {}, until {age} ago", uptime(*length_s)))
+                }
+                None => output.line(format_args!("archive {place}: no window yet, started {age} ago")),
+            }
+        }
         output.line("");
         let mut table = Table::new(["NODE", "ADDRESS", "STATE"])
             .optional([("UPTIME", 5), ("VERSION", 7), ("EPOCH", 4), ("ENGINE", 1), ("SYNC", 2)])
@@ -168,6 +179,12 @@ impl Status {
 async fn last_backup(client: &Client) -> Option<Option<LastBackup>> {
     let record = Tree { client, sync: false }.read(LastBackup::PATH).await.ok()?;
     Some(record.map(|record| record.value))
+}
+
+/// Empty if the record cannot be read.
+async fn archives(client: &Client) -> Vec<ArchiveReport> {
+    let record = Tree { client, sync: false }.read::<BackupPlaces>(BackupPlaces::PATH).await;
+    record.ok().flatten().map_or(vec![], |record| record.value.archives(now_ms()))
 }
 
 /// The coordination service as the first node that is up sees it.

@@ -35,7 +35,7 @@ pub fn read(directory: &StoppedDirectory) -> Result<Contents, String> {
         partitions: PARTITIONS_DEFAULT,
         ..Manifest::default()
     };
-    let mut contents = Contents { manifest, metadata: Metadata::default(), sources: vec![] };
+    let mut contents = Contents { manifest, metadata: Metadata::default(), sources: vec![], other_keys: None };
     let mut general_doubts = database.general_damage().to_vec();
 
     let membership = read_metadata(directory, &mut contents);

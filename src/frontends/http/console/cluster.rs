@@ -51,7 +51,9 @@ pub async fn cluster(backend: web::Data<Backend>, Authenticated(caller): Authent
         problems.extend(problems::of_recovery(&node, &options).await);
     }
     document["problems"] = json!(problems);
-    document["backup"] = json!(node.gateway.backup_age().await);
+    let (backup, places) = tokio::join!(node.gateway.backup_age(), node.gateway.backup_places());
+    document["backup"] = json!(backup);
+    document["archives"] = json!(places.unwrap_or_default().archives(node.env.wall_ms()));
     if let Some(change) = &report.change {
         document["change"]["descriptions"] = change.actions.iter().map(ToString::to_string).collect();
         let left = remaining(&change.stores, &node.cluster_stats().await);

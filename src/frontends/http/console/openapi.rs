@@ -101,6 +101,13 @@ fn cluster() -> Value {
         ("up", boolean()),
     ]);
     let backup = object([("exists", boolean()), ("age_s", integer())]);
+    let archive = object([
+        ("place", string()),
+        ("from_ms", described(nullable(integer()), "Null until the archive has a window")),
+        ("until_ms", integer()),
+        ("age_s", integer()),
+        ("length_s", integer()),
+    ]);
     let change = object([
         ("number", integer()),
         ("direction", one_of(&["forward", "turning_back"])),
@@ -117,6 +124,7 @@ fn cluster() -> Value {
         ("under_replicated", object([("partitions", integer()), ("without_owner", integer())])),
         ("change", described(nullable(change), "The running rebalance")),
         ("backup", described(nullable(backup), "The age of the newest complete backup, or else of the cluster")),
+        ("archives", described(array(archive), "The recovery window of each continuous archive")),
         ("problems", problems()),
     ])
 }

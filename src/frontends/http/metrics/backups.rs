@@ -10,13 +10,20 @@ use prometheus_client::metrics::MetricType;
 pub struct PlaceMetrics {
     ages_s: Vec<(String, u64)>,
     pruning_failed: Vec<(String, u64)>,
+    archive_ages_s: Vec<(String, u64)>,
+    archive_windows_s: Vec<(String, u64)>,
 }
 
 impl PlaceMetrics {
     /// The result is empty while the coordination service is unavailable.
     pub async fn gather(node: &NodeHandle) -> PlaceMetrics {
         let mut metrics = PlaceMetrics::default();
-        for (name, place) in node.gateway.backup_places().await.unwrap_or_default().places {
+        let record = node.gateway.backup_places().await.unwrap_or_default();
+        for archive in record.archives(node.env.wall_ms()) {
+            metrics.archive_ages_s.push((archive.place.clone(), archive.age_s));
+            metrics.archive_windows_s.push((archive.place, archive.length_s));
+        }
+        for (name, place) in record.places {
             metrics.ages_s.push((name.clone(), place.age_s(node.env.wall_ms())));
             metrics.pruning_failed.push((name, place.pruning_failed.into()));
         }
@@ -34,6 +41,16 @@ impl PlaceMetrics {
                 "kv_backup_pruning_failed",
                 "Whether the last pruning of a series failed, by place.",
                 &self.pruning_failed,
+            ),
+            (
+                "kv_archive_age_seconds",
+                "Time since the end of an archive's recovery window, or since its first attempt, by place.",
+                &self.archive_ages_s,
+            ),
+            (
+                "kv_archive_window_seconds",
+                "Length of an archive's recovery window since its last gap, by place.",
+                &self.archive_windows_s,
             ),
         ] {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;

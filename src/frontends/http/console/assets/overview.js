@@ -138,6 +138,10 @@ function nodeTable(cluster, report) {
   ];
   const { backup } = report;
   if (backup) summary.push(backup.exists ? `last backup ${duration(backup.age_s)} ago` : "no backup");
+  for (const archive of report.archives ?? []) {
+    const window = `${duration(archive.length_s)} until ${duration(archive.age_s)} ago`;
+    summary.push(archive.from_ms === null ? "no recovery window yet" : `recovery window of ${window}`);
+  }
   return [
     h("h2", {}, "Nodes ", h("small", {}, summary.join(" · "))),
     table(

@@ -45,6 +45,7 @@ interface ClusterReport {
   under_replicated: { partitions: number; without_owner: number };
   change: Rebalance | null;
   backup?: { exists: boolean; age_s: number } | null;
+  archives?: { place: string; from_ms: number | null; age_s: number; length_s: number }[];
   problems: Problem[];
 }
 

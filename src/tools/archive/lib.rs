@@ -1,0 +1,27 @@
+//! Archives the transactional buckets continuously, and restores them to a point in time.
+//!
+//! The [`archiver`] is a client of the cluster. For each shard, a `follower` writes a *chain*: a base, which is a
+//! physical snapshot, and then segments with the batches that were applied after it. A gap in the shard's log, or
+//! segments that outgrow their base, start a new chain. A *catalog* records the buckets and the metadata whenever they
+//! change. A small *head* says until when all of that was current, so that an idle shard needs no new files.
+//!
+//! The [`index`] lists those files ([`format`]), and finds the [`window`] of times that they cover. A [`recovery`]
+//! picks a chain for each shard, and replays them into an ordinary backup. `pruning` deletes the old chains.
+//!
+//! Files are never changed, and archivers take no lock. Two that write to one place only repeat each other's work.
+//!
+//! Ordinary buckets have no log. The series of backups in the same place covers them.
+
+pub mod archiver;
+mod chain_writer;
+mod flushes;
+mod follower;
+pub mod format;
+pub mod index;
+mod pruning;
+pub mod recovery;
+pub mod replay;
+mod session;
+mod source;
+pub mod time;
+pub mod window;

@@ -1,0 +1,169 @@
+//! `kv-cli backup --follow`: runs an archiver, and takes the backups of the same place on a schedule.
+
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+
+use kv_admin::Tree;
+use kv_archive::archiver::{Archiver, Settings};
+use kv_archive::time::format_ms;
+use kv_backup::codec::Codec;
+use kv_backup::job::BackupJob;
+use kv_backup::losses;
+use kv_backup::manifest::MANIFEST;
+use kv_backup::place::Place;
+use kv_backup::records::record_place;
+use kv_backup::series::Series;
+use kv_backup::series_writer::Mode;
+use kv_cli_runtime::{CliError, Exit, Interrupt, count, note, now_ms};
+use kv_client::Client;
+use kv_coordination::registry::{CLUSTER, ClusterRecord};
+use tokio::time::sleep;
+
+use super::Backup;
+use crate::connection::ConnectOptions;
+use crate::output::Output;
+
+const INTERVAL: Duration = Duration::from_secs(3);
+const LOG_BYTES_DEFAULT: u64 = 256 << 20;
+const BASE_BYTES_MIN: u64 = 64 << 20;
+const EVERY_DEFAULT: Duration = Duration::from_secs(6 * 3600);
+/// After a failed backup. It doubles up to the second.
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(1800);
+
+impl Backup {
+    pub(super) async fn follow(
+        &self,
+        connection: &ConnectOptions,
+        place: &Place,
+        codec: &Codec,
+        interrupt: &mut Interrupt,
+        output: &mut Output,
+    ) -> Result<Exit, CliError> {
+        let settings = Settings {
+            interval: INTERVAL,
+            log_bytes: self.log_size.unwrap_or(LOG_BYTES_DEFAULT),
+            base_bytes_min: BASE_BYTES_MIN,
+            is_full: self.full,
+            run: RandomState::new().hash_one(now_ms()) as u32,
+            log: Box::new(note),
+        };
+        let start = async {
+            let client = connection.connect(None).await?;
+            self.check_place(&client, place, codec).await?;
+            let archiver = Archiver::start(client.clone(), place.clone(), codec.clone(), settings).await?;
+            Ok((client, archiver))
+        };
+        let (client, archiver) = interrupt.cancels(Box::pin(start)).await?;
+
+        let mut signal = Exit::Done;
+        let stop = async { signal = interrupt.recv().await };
+        let job = BackupJob { client: &client, place, nodes: &[], mib_per_s: self.mib_per_s };
+        let mut backup_interrupt = Interrupt::listen()?;
+        let backups = async {
+            self.take_backups(&job, codec, &archiver, &mut backup_interrupt, output).await;
+            std::future::pending().await
+        };
+        let is_complete = tokio::select! {
+            result = Box::pin(archiver.run(stop)) => result?,
+            never = Box::pin(backups) => never,
+        };
+        let end = archiver.window().map(|window| format!("ends at {}", format_ms(window.until_ms)));
+        note(format_args!("stopped; the recovery window {}", end.unwrap_or("is empty".into())));
+        Ok(if is_complete { Exit::Done } else { signal })
+    }
+
+    /// The archiver checks its own files. The series must fit too, because every backup would fail otherwise.
+    async fn check_place(&self, client: &Client, place: &Place, codec: &Codec) -> Result<(), CliError> {
+        if place.read(MANIFEST, None).await?.is_some() {
+            return Err(place.error("it is a single backup, not a series; choose another place"));
+        }
+        let cluster = Tree { client, sync: true }.read::<ClusterRecord>(CLUSTER).await?;
+        match Series::list(place).await?.last_manifest() {
+            Some(last) if cluster.is_some_and(|cluster| cluster.value.id != last.cluster_id) => {
+                Err(place.error("it has the backups of another cluster; choose another place"))
+            }
+            Some(last) if last.is_encrypted() && !codec.encrypts() && !self.full => {
+                Err(place.error("the series is encrypted; pass --key-file, or --full to end the encryption"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs until a signal arrives.
+    async fn take_backups(
+        &self,
+        job: &BackupJob<'_>,
+        codec: &Codec,
+        archiver: &Archiver,
+        interrupt: &mut Interrupt,
+        output: &mut Output,
+    ) {
+        let mut mode = if self.full { Mode::Full } else { Mode::Cheapest };
+        let mut retry_delay = RETRY_DELAY_MIN;
+        loop {
+            let result = async {
+                if mode != Mode::Full {
+                    interrupt.cancels(self.await_next_backup(job.place)).await?;
+                }
+                let taken = self.take(job, None, codec, mode, interrupt, output).await;
+                // A closed pipe must not end the archive.
+                _ = output.flush();
+                taken?;
+                mode = Mode::Cheapest;
+                interrupt.cancels(self.prune_archive(job, archiver)).await
+            };
+            match result.await {
+                Ok(()) => retry_delay = RETRY_DELAY_MIN,
+                Err(CliError::Interrupted(_)) => return,
+                Err(error) => {
+                    note(format_args!("warning: {error}\nThe backup is repeated in {} s.", retry_delay.as_secs()));
+                    sleep(retry_delay).await;
+                    retry_delay = RETRY_DELAY_MAX.min(2 * retry_delay);
+                }
+            }
+        }
+    }
+
+    fn every_ms(&self) -> u64 {
+        self.every.unwrap_or(EVERY_DEFAULT).as_millis() as u64
+    }
+
+    /// The backups of an earlier run, or of another schedule, count too.
+    async fn await_next_backup(&self, place: &Place) -> Result<(), CliError> {
+        loop {
+            let newest_ms = Series::list(place).await?.newest().map(|(_, manifest)| manifest.taken_ms);
+            // A backup from the future must not postpone the next one.
+            let age_ms = newest_ms.map_or(u64::MAX, |newest_ms| now_ms().abs_diff(newest_ms));
+            if age_ms >= self.every_ms() {
+                return Ok(());
+            }
+            sleep(Duration::from_millis(self.every_ms() - age_ms)).await;
+        }
+    }
+
+    /// The archive reaches back to the oldest backup that `--keep` counts, and for at least that many intervals.
+    async fn prune_archive(&self, job: &BackupJob<'_>, archiver: &Archiver) -> Result<(), CliError> {
+        let Some(keep) = self.keep else { return Ok(()) };
+        let prune = async {
+            // The archive may have the only copy of what the cluster has lost.
+            if !losses::read(Tree { client: job.client, sync: true }).await?.is_empty() {
+                note("warning: the archive is not pruned while `kv-cli cluster status` reports a possible data loss");
+                return Ok(0);
+            }
+            let series = Series::list(job.place).await?;
+            let Some((_, oldest)) = series.complete().nth_back(keep as usize - 1) else { return Ok(0) };
+            let period_ms = self.every_ms().saturating_mul(keep.into());
+            archiver.prune(oldest.taken_ms.min(now_ms().saturating_sub(period_ms))).await
+        };
+        match prune.await {
+            Ok(0) => {}
+            Ok(chains) => note(format_args!("pruned {} of the archive, with their segments", count(chains, "base"))),
+            Err(error) => {
+                record_place(job.client, job.place, |record| record.pruning_failed = true).await;
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+}
