@@ -250,6 +250,7 @@ pages! {
     json_examples "docs/reference/json-and-bloom.md"
     membership_examples "docs/concepts/membership.md"
     merging_examples "docs/concepts/merging.md"
+    point_in_time_examples "docs/operations/point-in-time.md"
     pubsub_examples "docs/reference/pubsub.md"
     redis_examples "docs/reference/redis.md"
     repair_examples "docs/concepts/repair.md"

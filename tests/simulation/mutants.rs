@@ -77,8 +77,12 @@ const INDEXES: &[Mutant] =
 
 const SHARED_PAGES: &[Mutant] = &[Mutant::KeepChangesOfFailedStep, Mutant::SkipDirectWrite];
 
+const ARCHIVE: &[Mutant] = &[Mutant::HideArchiveGap, Mutant::ArchiveUncommittedBatch];
+
 fn is_explored(mutant: &Mutant) -> bool {
-    [EXPLORED, LASTING, CLUSTER_CLIENTS, DATABASES, LARGE_VALUES, INDEXES, SHARED_PAGES].concat().contains(mutant)
+    [EXPLORED, LASTING, CLUSTER_CLIENTS, DATABASES, LARGE_VALUES, INDEXES, SHARED_PAGES, ARCHIVE]
+        .concat()
+        .contains(mutant)
 }
 
 /// Each mutant, and seeds that have exposed it. A search tries them first, so an outdated seed costs only time.
@@ -190,6 +194,8 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::LimitEachDatabase, &[0]),
     (Mutant::KeepChangesOfFailedStep, &[0]),
     (Mutant::SkipDirectWrite, &[0]),
+    (Mutant::HideArchiveGap, &[0]),
+    (Mutant::ArchiveUncommittedBatch, &[0]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.
@@ -203,6 +209,15 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         _ if INDEXES.contains(&mutant) => Plan::explore(20 * seed + 10_004),
         Mutant::KeepChangesOfFailedStep => Plan::explore(20 * seed + 10_000),
         Mutant::SkipDirectWrite => Plan::explore(40 * seed + 10_013),
+        _ if ARCHIVE.contains(&mutant) => {
+            let mut plan = Plan { has_lasting_faults: false, ..Plan::explore(20 * seed + 8) }.with_archive();
+            plan.set_faults(&[Kind::BucketLeader(LeaderFault::Isolate)]);
+            plan.temper.fault_min = Duration::from_secs(2);
+            plan.temper.fault_max = Duration::from_secs(4);
+            plan.temper.forget = None;
+            plan.habits.duration *= 2;
+            plan
+        }
         _ if LARGE_VALUES.contains(&mutant) => {
             let mut plan = Plan { has_lasting_faults: false, ..Plan::explore(20 * seed + 8) };
             plan.set_faults(&[Kind::Reboot]);
@@ -595,6 +610,11 @@ fn exploration_catches_the_mutants_of_large_values() {
 #[test]
 fn exploration_catches_the_mutants_of_shared_pages() {
     check_all(|mutant| SHARED_PAGES.contains(mutant));
+}
+
+#[test]
+fn exploration_catches_the_mutants_of_archives() {
+    check_all(|mutant| ARCHIVE.contains(mutant));
 }
 
 #[test]

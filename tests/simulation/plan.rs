@@ -81,6 +81,7 @@ pub struct Plan {
     pub has_large_values: bool,
     pub has_indexes: bool,
     pub has_shared_pages: bool,
+    pub has_archive: bool,
 }
 
 impl Plan {
@@ -161,6 +162,7 @@ impl Plan {
             has_large_values: false,
             has_indexes: false,
             has_shared_pages: false,
+            has_archive: false,
         }
     }
 

@@ -61,6 +61,18 @@ struct State {
     /// The audits of these stores do not count, because they see records that the node cannot read.
     with_bad_blocks: BTreeSet<StoreId>,
     counts: Counts,
+    /// By group and number. There are several only after a shard has lost batches.
+    batches: BTreeMap<(u64, u64), Vec<AppliedBatch>>,
+}
+
+#[derive(Clone, Copy)]
+pub struct AppliedBatch {
+    pub term: u64,
+    pub digest: u64,
+    /// By its leader's clock.
+    pub time_ms: u64,
+    /// The true time at which the first replica applied it.
+    pub applied_ms: u64,
 }
 
 impl Recorder {
@@ -128,6 +140,18 @@ impl Recorder {
 
     pub fn count(&self, name: impl Into<String>) {
         *self.state().counts.entry(name.into()).or_default() += 1;
+    }
+
+    pub fn applied_batches(&self, group: u64, number: u64) -> Vec<AppliedBatch> {
+        self.state().batches.get(&(group, number)).cloned().unwrap_or_default()
+    }
+
+    pub fn last_batch_ms(&self) -> u64 {
+        self.state().batches.values().flatten().map(|batch| batch.time_ms).max().unwrap_or(0)
+    }
+
+    pub fn clock_skew_ms_max(&self) -> u64 {
+        self.state().history.clock_skew_max / 1000
     }
 
     pub fn counts(&self) -> Counts {
@@ -241,6 +265,15 @@ impl Observer for Recorder {
 
     fn voted(&self, group: u64, store: StoreId, term: u64) {
         self.record(What::Transactions(transactions::Event::Voted { group, store, term }));
+    }
+
+    fn applied_batch(&self, group: u64, (number, term, digest): (u64, u64, u64), time_ms: u64) {
+        let mut state = self.state();
+        let applied_ms = EPOCH.as_millis() as u64 + now(&state.history) / 1000;
+        let known = state.batches.entry((group, number)).or_default();
+        if known.iter().all(|batch| (batch.term, batch.digest) != (term, digest)) {
+            known.push(AppliedBatch { term, digest, time_ms, applied_ms });
+        }
     }
 
     fn found_damaged_replica(&self) {

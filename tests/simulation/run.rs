@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::alone::alone;
 use crate::cluster::{COPY, LWW, SimCluster};
+use crate::explore::archive::Archive;
 use crate::explore::census::Census;
 use crate::explore::recovery::Recovery;
 use crate::explore::{cluster_clients, databases, durability, indexes, large_values, lasting, shared_pages};
@@ -99,6 +100,7 @@ struct Stage {
     merging: Option<Rc<merge_workload::Workload>>,
     transactions: Option<Rc<transaction_workload::Workload>>,
     durability: Option<durability::Workload>,
+    archive: Option<Archive>,
     census: Rc<Census>,
     recovery: Recovery,
 }
@@ -171,6 +173,7 @@ pub fn run(plan: Plan) -> Report {
         merging: merge_workload::Workload::new(&plan, recorder.clone()),
         transactions: transaction_workload::Workload::new(&plan, recorder.clone()),
         durability: durability::Workload::new(&cluster),
+        archive: plan.has_archive.then(|| Archive::new(plan.seed, plan.is_destructive(), recorder.clone())),
         census: cluster.census.clone(),
         recovery: Recovery::new(&cluster),
     });
@@ -182,6 +185,18 @@ pub fn run(plan: Plan) -> Report {
         });
     }
     stage.add_host(&mut sim, "operator", operating);
+    if plan.has_archive {
+        stage.add_host(&mut sim, "archiver", async |stage| {
+            let client = connect(&stage.servers, stage.plan.seed.rotate_left(32)).await;
+            let archive = stage.archive.as_ref().expect("the plan has an archive");
+            // The lasting faults are not for it.
+            tokio::select! {
+                biased;
+                _ = stage.reached(Phase::Lasting) => {}
+                () = archive.run(client) => {}
+            }
+        });
+    }
     if let Some(papers) = papers.clone() {
         stage.add_host(&mut sim, "warden", async move |stage| {
             let client = connect(&stage.servers, stage.plan.seed.rotate_left(24)).await;
@@ -405,6 +420,11 @@ async fn judge_workloads(stage: &Stage) -> turmoil::Result {
         }
         if plan.has_shared_pages && verdict.is_ok() {
             verdict = shared_pages::finish(plan, recorder).await;
+        }
+        if let Some(archive) = &stage.archive
+            && verdict.is_ok()
+        {
+            verdict = archive.finish().await;
         }
         if verdict.is_err() || plan.is_destructive() {
             *stage.verdict.borrow_mut() = Some(verdict);

@@ -10,10 +10,11 @@
 //!
 //! One run in 40 has [`cluster_clients`] in place of the other Redis workloads, and another has [`databases`]. One in
 //! ten adds [`large_values`], another [`indexes`] and [`panics`], and a third [`shared_pages`]. A quarter of those kill
-//! a single node that does not fsync.
+//! a single node that does not fsync. Two runs in seven also have an [`archive`].
 //!
 //! [`search`] runs fresh seeds in parallel. Any change to the nodes or the plans changes what a seed does in detail.
 
+pub mod archive;
 pub mod census;
 pub mod cluster_clients;
 pub mod databases;
@@ -121,6 +122,9 @@ const ONCE_FAILED: &[u64] = &[
     1799093924716, // The harness did not observe a replica during its shutdown.
     1799094862363, // The simulated operator took a snapshot of an empty store, which the real command refuses.
     1799101463354, // The checker expected a delete to outlast the only copy that a forced removal had left.
+    10084,         // A retained claim was fenced after a one-way link had sent commands to the next primary.
+    1799153176339, // An outdated bad-link mark kept a coordination leader that a healthy voter could not reach.
+    1799153176435, // The only voter returned to a snapshot from before the change of voters, and status named no step.
 ];
 
 /// The parts run in parallel, and in rotation in CI.

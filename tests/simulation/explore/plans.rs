@@ -63,6 +63,20 @@ pub fn labels() -> impl Iterator<Item = String> {
 impl Plan {
     /// Three of four seeds are destructive. The others take longer, so both kinds get a similar share of the time.
     pub fn explore(seed: u64) -> Plan {
+        let plan = Plan::explore_cluster(seed);
+        if seed >= RECORDED_SEEDS && matches!(seed % 7, 2 | 5) { plan.with_archive() } else { plan }
+    }
+
+    pub fn with_archive(mut self) -> Plan {
+        self.has_archive = true;
+        let buckets = &mut self.exploration.as_mut().expect("the plan explores").buckets;
+        if buckets.values().all(|bucket| !bucket.transactions) {
+            buckets.insert("transactional".into(), BucketSettings { transactions: true, ..BucketSettings::default() });
+        }
+        self
+    }
+
+    fn explore_cluster(seed: u64) -> Plan {
         let rng = &mut StdRng::seed_from_u64(seed ^ 0x6578_706c_6f72);
         let mut plan = Plan::of(seed);
         let count = pick(rng, &[1, 2, 3, 5, 12]);
@@ -372,6 +386,7 @@ pub fn describe(plan: &Plan) -> String {
         ("large values", plan.has_large_values),
         ("indexes", plan.has_indexes),
         ("shared pages", plan.has_shared_pages),
+        ("archive", plan.has_archive),
         ("zones", plan.zones.is_some()),
         ("reaping", plan.grace_ms.is_some()),
         ("automatic removal", plan.auto_remove_ms.is_some()),
