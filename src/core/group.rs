@@ -33,6 +33,7 @@ pub enum Phase {
     Creating,
     Active,
     /// If all its groups are empty, the bucket becomes ordinary or gets other shards. Otherwise it is active again.
+    /// During a [resharding](crate::shard::Resharding), the groups close with their keys.
     Closing,
     /// A majority of the voters is permanently lost. The replicas stop, so that their logs can be compared.
     Recovering,

@@ -188,6 +188,15 @@ pub enum Mutant {
     /// The reader of a shard's history returns batches that are not committed.
     #[cfg(feature = "mutants")]
     ArchiveUncommittedBatch,
+    /// The children of a sealed shard do not take its last writes, and are checked against an earlier state.
+    #[cfg(feature = "mutants")]
+    SkipReshardTail,
+    /// A write that a sealed parent may have run is sent to its child.
+    #[cfg(feature = "mutants")]
+    RetryInChild,
+    /// The shards are swapped as soon as they are sealed, without waiting for the check of their children.
+    #[cfg(feature = "mutants")]
+    SwapWithoutCheck,
     /// A connection sends each reply at once, before those of earlier commands in other shards.
     #[cfg(feature = "mutants")]
     ReplyOutOfOrder,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use kv_core::bucket::{BucketSettings, QuorumSize};
 use kv_core::id::NodeId;
 use kv_core::request::{Answer, Failure, Kind, Operation, Options, Request};
+use kv_core::shard::hash_slot;
 use kv_node::actors::coordinator::messages::{self, OrderedCall};
 use kv_node::runtime::env::Moment;
 use serde::de::DeserializeOwned;
@@ -20,7 +21,16 @@ impl Group {
         let messages::Call { id, request, caller, permit: _permit, arrived, deadline, .. } = call;
         let kind = if request.operation.is_write() { Kind::Write } else { Kind::Read };
         let key = request.operation.key().clone();
-        let result = self.run_call(request, kind, expires_ms, is_ordered, deadline).await;
+        let mut group = self.clone();
+        let result = loop {
+            let result = group.run_call(request.clone(), kind, expires_ms, is_ordered, deadline).await;
+            let successors = result.as_ref().err().and_then(|failure| group.successors(failure));
+            let has_key = |shard: &Arc<Group>| shard.settings.slots.contains(hash_slot(&key.name));
+            match successors.and_then(|shards| shards.into_iter().find(has_key)) {
+                Some(successor) => group = successor,
+                None => break result,
+            }
+        };
         let took = arrived.elapsed();
         self.record(kind, Some(took), &result);
         caller.on_latency(kind, &key, took);

@@ -134,7 +134,7 @@ impl Transactions {
         Ok(())
     }
 
-    async fn session(&self) -> Arc<Box<dyn Session>> {
+    pub(crate) async fn session(&self) -> Arc<Box<dyn Session>> {
         loop {
             match self.node().gateway.shared_session().load_full() {
                 Some(session) => return session,
@@ -143,17 +143,17 @@ impl Transactions {
         }
     }
 
-    async fn await_epoch(&self, epoch: Epoch) {
+    pub(crate) async fn await_epoch(&self, epoch: Epoch) {
         while self.node().ring.load().ring.epoch < epoch {
             sleep(POLL).await;
         }
     }
 
-    fn patience(&self) -> Duration {
+    pub(crate) fn patience(&self) -> Duration {
         self.node().config.node.timing.request_timeout()
     }
 
-    fn unavailable(&self, reason: String) -> Failure {
+    pub(crate) fn unavailable(&self, reason: String) -> Failure {
         Failure::Unavailable { node: self.node().config.node.id, reason }
     }
 }

@@ -8,6 +8,7 @@ use futures_util::StreamExt;
 use kv_config::EngineKind;
 use kv_core::id::{Epoch, StoreId};
 use kv_core::mutant;
+use kv_core::request::Failure;
 use kv_core::shard::{Shard, SlotRange};
 use kv_core::sync::lock;
 use kv_node::groups::Responder;
@@ -23,6 +24,9 @@ use crate::leadership::HEARTBEAT_INTERVAL;
 use crate::message::{Heartbeat, LeaderTerm, Leading, Message, RaftMessage, ReplicaStatus, Response, Status, encode};
 use crate::raft::types::ReplicaId;
 use crate::raft::{LogFault, RaftReplica};
+use crate::resharding::copier::CopierHeartbeat;
+use crate::resharding::survey::CopyProgress;
+use crate::service::Transactions;
 use crate::shard_client::ShardClient;
 use crate::state::{
     Counters, Header, Language, LeaderJob, LeaderRequest, ReadOnlyExecutor, RedisSteps, Settings, WaitMode,
@@ -72,6 +76,9 @@ pub(crate) struct Local {
     pub relay: Option<StoreId>,
     /// See [`Group::initial_version`].
     pub initial_version: Option<u64>,
+    /// The last heartbeat of any node's copier, and the progress of this node's.
+    pub copier: Option<(CopierHeartbeat, Moment)>,
+    pub copy_progress: Option<CopyProgress>,
     leader: Option<(Arc<Leader>, Leading)>,
 }
 
@@ -119,7 +126,21 @@ impl Group {
 
     /// Whether the bucket has become ordinary, or has other shards by now.
     pub fn is_closed(&self) -> bool {
+        self.host.serving_spec_in(&self.host.node().ring.load()).is_none()
+    }
+
+    /// A closed group can still answer retries until then.
+    pub(crate) fn is_removed(&self) -> bool {
         self.host.spec_in(&self.host.node().ring.load()).is_none()
+    }
+
+    /// The bucket's shards, if `failure` is this one's refusal because they have replaced it.
+    pub(crate) fn successors(&self, failure: &Failure) -> Option<Vec<Arc<Group>>> {
+        if !matches!(failure, Failure::Moved { .. }) {
+            return None;
+        }
+        let shards = Transactions::of(self.host.node()).ok()?.shards(&self.host.bucket).ok()?;
+        (shards.len() != usize::from(self.shard().count)).then_some(shards)
     }
 
     /// The replica, if it may take part in Raft.
@@ -305,6 +326,7 @@ impl Group {
                     }
                 });
             }
+            Message::Copying(heartbeat) => self.on_copier_heartbeat(heartbeat),
             Message::Status(heartbeat) => {
                 heartbeat.into_iter().for_each(|heartbeat| self.on_heartbeat(heartbeat));
                 responder.send(encode(&Response::Status(self.status().into())));

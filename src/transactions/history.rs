@@ -17,7 +17,7 @@ use kv_wire::history::Position;
 use crate::state::{Header, keys};
 
 /// `position` with the state that `header` describes.
-fn at_header(position: Position, header: &Header) -> Position {
+pub(crate) fn at_header(position: Position, header: &Header) -> Position {
     Position {
         term: header.batch.term,
         batch: header.batch.number,

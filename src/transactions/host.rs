@@ -13,7 +13,7 @@ use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::impairment::Cause;
 use kv_core::mutant;
 use kv_core::ring::{Motion, Slice};
-use kv_core::shard::{Shard, ShardSpec};
+use kv_core::shard::{Resharding, Shard, ShardSpec};
 use kv_node::NodeHandle;
 use kv_node::cluster::view::RingView;
 use kv_node::groups::Services;
@@ -41,6 +41,8 @@ pub struct Host {
     pub quota: Mutex<Option<SharedLimit>>,
     /// The group's part of [`Shared::database_bytes`].
     pub counted_bytes: AtomicU64,
+    /// In bytes of log per second, while a resharding cannot keep up. Otherwise zero.
+    pub write_rate_max: AtomicU64,
     /// The event loop of all the group's tasks.
     pub arbiter: usize,
 }
@@ -71,18 +73,33 @@ impl Host {
     }
 
     #[inline]
-    pub fn spec_in<'a>(&self, view: &'a RingView) -> Option<&'a ShardSpec> {
+    pub fn serving_spec_in<'a>(&self, view: &'a RingView) -> Option<&'a ShardSpec> {
         view.buckets.shard(&self.bucket, self.shard).filter(|spec| spec.group.id == self.group)
     }
 
-    /// `None` once the group has been closed.
+    /// Also finds a child before the swap of a resharding, and a parent after it.
+    #[inline]
+    pub fn spec_in<'a>(&self, view: &'a RingView) -> Option<&'a ShardSpec> {
+        self.serving_spec_in(view).or_else(|| {
+            let others = view.buckets.other_shards(&self.bucket);
+            others.get(usize::from(self.shard.index)).filter(|spec| spec.group.id == self.group)
+        })
+    }
+
+    /// `None` once the group has been removed.
     pub fn spec(&self) -> Option<GroupSpec> {
         self.spec_in(&self.node().ring.load()).map(|spec| spec.group.clone())
     }
 
-    /// Whether the attempt to close the group that began in `closing` has failed.
+    /// Whether the group serves the bucket in a later epoch than that of an attempt to close it or its parent.
     pub fn has_reopened_after(&self, closing: Epoch) -> bool {
-        self.spec_in(&self.node().ring.load()).is_some_and(|spec| spec.group.since > closing)
+        let view = self.node().ring.load();
+        let Some(spec) = self.serving_spec_in(&view) else { return false };
+        // A forced recovery of the coordination service can lose the whole attempt.
+        let is_forgotten = view.ring.epoch.generation > closing.generation
+            && spec.group.phase == Phase::Active
+            && !view.buckets.resharding(&self.bucket).is_some_and(Resharding::is_copying);
+        spec.group.since > closing || is_forgotten
     }
 
     /// Whether a replica of this generation may take part in Raft.

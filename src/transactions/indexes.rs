@@ -8,11 +8,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kv_core::access::Grants;
+use kv_core::bucket::QuorumSize;
 use kv_core::request::{Failure, Kind, Options};
 use kv_node::runtime::env::now;
 use kv_wire::index::{IndexChange, IndexReport, IndexUsage};
+use serde::de::DeserializeOwned;
 
 use crate::group::Group;
+use crate::service::Transactions;
 use crate::state::indexes::Definitions;
 use crate::state::native::NativeStep;
 
@@ -20,7 +23,18 @@ use crate::state::native::NativeStep;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn definitions(shards: &[Arc<Group>]) -> Result<Definitions, Failure> {
-    shards[0].run_step(&NativeStep::ReadIndexes, None).await
+    run_in_first(shards, &NativeStep::ReadIndexes, Kind::Read).await
+}
+
+async fn run_in_first<T: DeserializeOwned>(shards: &[Arc<Group>], step: &NativeStep, kind: Kind) -> Result<T, Failure> {
+    let options = Options { r: (kind == Kind::Read).then_some(QuorumSize::Quorum), ..Options::default() };
+    let mut first = shards[0].clone();
+    loop {
+        match first.run_with(step, kind, &options, None).await {
+            Err(failure) if let Some(successors) = first.successors(&failure) => first = successors[0].clone(),
+            result => return result.map(|(reply, _)| reply),
+        }
+    }
 }
 
 /// The inner error is the Redis reply of a change that had no effect.
@@ -30,8 +44,7 @@ pub async fn change(
     grants: Option<Grants>,
 ) -> Result<Result<(), String>, Failure> {
     let step = NativeStep::ChangeIndex(change.into(), grants);
-    let (result, _): (Result<(), String>, _) =
-        shards[0].run_with(&step, Kind::Write, &Options::default(), None).await?;
+    let result: Result<(), String> = run_in_first(shards, &step, Kind::Write).await?;
     match complete_change(shards).await {
         Err(failure) if result.is_ok() => Err(failure),
         _ => Ok(result),
@@ -46,11 +59,18 @@ pub async fn complete_change(shards: &[Arc<Group>]) -> Result<(), Failure> {
 }
 
 pub async fn synchronize(shards: &[Arc<Group>]) -> Result<(), Failure> {
-    if shards.len() == 1 {
-        return Ok(());
+    let host = &shards[0].host;
+    // A resharding may have ended since the caller found the shards.
+    let mut shards = Transactions::of(host.node())?.shards(&host.bucket)?;
+    while shards.len() > 1 {
+        let step = NativeStep::CopyIndexes(definitions(&shards).await?);
+        let results = join_all(shards[1..].iter().map(|shard| shard.run_step::<()>(&step, None))).await;
+        match results.into_iter().collect() {
+            Err(failure) if let Some(successors) = shards[0].successors(&failure) => shards = successors,
+            result => return result,
+        }
     }
-    let step = NativeStep::CopyIndexes(definitions(shards).await?);
-    join_all(shards[1..].iter().map(|shard| shard.run_step::<()>(&step, None))).await.into_iter().collect()
+    Ok(())
 }
 
 /// Empty if the first shard does not answer.

@@ -190,7 +190,9 @@ impl Leadership {
         leader.is_serving.send_if_modified(|serves| std::mem::replace(serves, is_serving) != is_serving);
         self.group.set_leader(is_connected.then(|| (leader.clone(), self.describe(&situation, is_serving))));
         let quota = self.group.host.limit().0.map(|limit| self.group.host.quota_of(limit));
-        if quota.is_some_and(|quota| replica.machine.header().totals.bytes > quota.bytes_max) {
+        let header = replica.machine.header();
+        let is_reopened = header.is_closed && self.group.host.has_reopened_after(header.closing);
+        if is_reopened || quota.is_some_and(|quota| header.totals.bytes > quota.bytes_max) {
             leader.wake();
         }
 
@@ -215,6 +217,9 @@ impl Leadership {
         let kept_bytes = self.bytes_kept_for_readers(is_any_full);
         if kept_bytes > 0 && may_add {
             unneeded = unneeded.min(self.truncation_limit.index(&replica, kept_bytes));
+        }
+        if let Some(copier) = self.group.live_copier() {
+            unneeded = unneeded.min(copier.position.checked_sub(1));
         }
         replica.purge(unneeded).await;
         if let Some(change) = change.filter(|_| !self.change.is_running()) {

@@ -31,7 +31,7 @@
 //! A shard must fit on one node's disk, and one thread executes its requests. By default a bucket has one. Several
 //! shards do not know of each other, except that they divide `budgets` and a `quota`, and open and close together. The
 //! client's node combines them for a `listing` and for `reports`, and gives all the same [`indexes`]. No transaction
-//! spans two.
+//! spans two. `resharding` raises their number while the bucket serves.
 //!
 //! # Redis databases
 //!
@@ -63,6 +63,7 @@ mod relay;
 mod repair;
 mod reports;
 pub mod rescue;
+mod resharding;
 mod service;
 mod shard_client;
 pub mod state;

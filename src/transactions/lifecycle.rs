@@ -22,7 +22,7 @@ use kv_coordination::registry;
 use kv_core::group::Phase;
 use kv_core::id::{Epoch, NodeId, StoreId};
 use kv_core::request::Failure;
-use kv_core::shard::ShardSpec;
+use kv_core::shard::{Resharding, ShardSpec};
 use kv_node::groups::Services;
 use kv_node::runtime::env::now;
 use kv_storage::{Batch, Space};
@@ -48,17 +48,17 @@ pub async fn drive(host: Arc<Host>) {
     let Some(groups) = siblings(&host) else { return };
     let mut presence = host.services.presence.clone();
     loop {
-        let is_driver = presence.borrow_and_update().as_ref().is_some_and(|presence| {
-            members(&host.services).into_iter().find(|store| presence.is_live(*store)) == Some(host.store())
-        });
+        presence.mark_unchanged();
+        let is_driver = is_driver(&host.services);
         let view = host.node().ring.load_full();
-        let Some(specs) = host.spec_in(&view).map(|_| view.buckets.shards(&host.bucket)) else { return };
+        let Some(specs) = host.serving_spec_in(&view).map(|_| view.buckets.shards(&host.bucket)) else { return };
         let has_lost_store = view.ring.members().iter().any(|member| host.is_lost(member.store));
         let is_stable = specs.iter().all(|spec| spec.group.phase == Phase::Active && !spec.is_moving());
+        let is_resharding = view.buckets.resharding(&host.bucket).is_some_and(Resharding::is_copying);
         let has_work =
             is_driver && (!is_stable || has_lost_store) || groups.iter().any(|group| group.may_need_recovery());
         if has_work
-            && let Some(next) = decide(&groups, specs.to_vec(), has_lost_store).await
+            && let Some(next) = decide(&groups, specs.to_vec(), has_lost_store, is_resharding).await
             && let Some(session) = host.node().gateway.shared_session().load_full()
             && let Err(error) = registry::replace_groups(&**session, &host.bucket_name(), specs, &next).await
         {
@@ -72,7 +72,12 @@ pub async fn drive(host: Arc<Host>) {
 }
 
 /// The shards that replace `specs`, if that is decided. See [`registry::replace_groups`].
-async fn decide(groups: &[Arc<Group>], mut specs: Vec<ShardSpec>, has_lost_store: bool) -> Option<Vec<ShardSpec>> {
+async fn decide(
+    groups: &[Arc<Group>],
+    mut specs: Vec<ShardSpec>,
+    has_lost_store: bool,
+    is_resharding: bool,
+) -> Option<Vec<ShardSpec>> {
     if specs[0].group.phase == Phase::Creating {
         return create(groups, specs).await;
     }
@@ -84,7 +89,7 @@ async fn decide(groups: &[Arc<Group>], mut specs: Vec<ShardSpec>, has_lost_store
         }
         return Some(reopened(specs));
     }
-    if specs[0].group.phase == Phase::Closing {
+    if specs[0].group.phase == Phase::Closing && !is_resharding {
         let are_closed = close(groups, specs[0].group.since).await?;
         return Some(if are_closed { vec![] } else { reopened(specs) });
     }
@@ -155,8 +160,14 @@ async fn has_voters(group: &Group, targets: BTreeSet<StoreId>, epoch: Epoch) -> 
     })
 }
 
+/// Whether this node is the first live member.
+pub(crate) fn is_driver(services: &Services) -> bool {
+    let Some(presence) = services.presence.borrow().clone() else { return false };
+    members(services).into_iter().find(|store| presence.is_live(*store)) == Some(services.store())
+}
+
 /// The ring's stores that are not permanently lost.
-fn members(services: &Services) -> BTreeSet<StoreId> {
+pub(crate) fn members(services: &Services) -> BTreeSet<StoreId> {
     let view = services.node.ring.load();
     let presence = services.presence.borrow().clone();
     let served = view.ring.members().iter().filter(|member| member.node != NodeId::NONE).map(|member| member.store);

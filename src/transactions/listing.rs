@@ -19,6 +19,15 @@ const SHARD_KEYS_MIN: u32 = 32;
 
 /// Fails unless every shard answers.
 pub async fn list(mut groups: Vec<Arc<Group>>, request: ListRequest, deadline: Moment) -> Result<ListPage, Failure> {
+    loop {
+        match merge(groups.clone(), request.clone(), deadline).await {
+            Err(failure) if let Some(successors) = groups[0].successors(&failure) => groups = successors,
+            result => return result,
+        }
+    }
+}
+
+async fn merge(mut groups: Vec<Arc<Group>>, request: ListRequest, deadline: Moment) -> Result<ListPage, Failure> {
     if groups.len() > 1 && mutant!(ListingSkipsShard) {
         groups.pop();
     }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::promise::LeaseId;
 use crate::raft::types::{Checkpoint, Entry, LogId, ReplicaId, Types, Vote};
+use crate::resharding::copier::CopierHeartbeat;
 use crate::state::{Header, LeaderRequest, Outcome, Pairs};
 
 #[derive(Serialize, Deserialize)]
@@ -31,6 +32,8 @@ pub enum Envelope {
     ShardUsage(Bytes),
     /// Like `ShardUsage`, for all groups that the receiver leads. Sent only with `maxmemory`, so since version 9.
     AllUsage,
+    /// Answered by a [`NodeState`](crate::resharding::survey::NodeState). Since version 9.
+    Resharding { bucket: Bytes, checks_disk: bool },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -57,6 +60,8 @@ pub enum Message {
         /// Whether the request must follow an earlier write whose outcome is unknown.
         is_ordered: bool,
     },
+    /// Has no answer. Since version 9.
+    Copying(CopierHeartbeat),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -24,6 +24,7 @@ use kv_wire::history::{HistoryResponse, Position};
 use kv_wire::index::PausedIndex;
 use kv_wire::index::{IndexChange, IndexDefinition, IndexReport};
 use kv_wire::list::{ListPage, ListRequest};
+use kv_wire::resharding::{ReshardPlan, ReshardReport, ReshardRequest};
 use tokio::time::timeout;
 
 use crate::budgets::Shared;
@@ -61,7 +62,7 @@ impl Transactions {
 
     /// Hands over the groups that this node leads, and stops its replicas.
     pub async fn stop(&self) {
-        let groups = self.all();
+        let groups = [self.all(), self.all_others()].concat();
         groups.iter().for_each(|group| _ = group.is_stopping.send_replace(true));
         let patience = Duration::from_millis(self.services.node.config.node.timing.drain_timeout_ms);
         if timeout(patience, join_all(groups.iter().map(|group| group.is_stopping.closed()))).await.is_err() {
@@ -116,6 +117,41 @@ impl Transactions {
         let Some(index) = position(specs).filter(|index| *index < specs.len()) else {
             return Err(Failure::Moved { epoch: view.ring.epoch });
         };
+        self.get_or_start(bucket, specs, index)
+    }
+
+    /// Like [`Transactions::find`], and also among the shards of a resharding that do not serve the bucket.
+    fn find_any(&self, bucket: &[u8], matches: impl Fn(&ShardSpec) -> bool) -> Result<Arc<Group>, Failure> {
+        let view = self.services.node.ring.load();
+        for specs in [view.buckets.shards(bucket), view.buckets.other_shards(bucket)] {
+            if let Some(index) = specs.iter().position(&matches) {
+                return self.get_or_start(bucket, specs, index);
+            }
+        }
+        Err(Failure::Moved { epoch: view.ring.epoch })
+    }
+
+    /// See [`kv_core::shard::Resharding::other_shards`].
+    pub(crate) fn other_shards(&self, bucket: &[u8]) -> Vec<Arc<Group>> {
+        let view = self.services.node.ring.load();
+        let specs = view.buckets.other_shards(bucket);
+        (0..specs.len()).filter_map(|index| self.get_or_start(bucket, specs, index).ok()).collect()
+    }
+
+    fn all_others(&self) -> Vec<Arc<Group>> {
+        let view = self.services.node.ring.load();
+        view.buckets.reshardings().keys().flat_map(|bucket| self.other_shards(bucket.as_bytes())).collect()
+    }
+
+    /// Empty unless the group is being copied.
+    pub(crate) fn children_of(&self, parent: &Host) -> Vec<Arc<Group>> {
+        let others = self.other_shards(&parent.bucket);
+        let children = parent.shard.children(others.len() as u16).into_iter().flatten();
+        children.map(|child| others[usize::from(child.index)].clone()).collect()
+    }
+
+    #[inline]
+    fn get_or_start(&self, bucket: &[u8], specs: &[ShardSpec], index: usize) -> Result<Arc<Group>, Failure> {
         let mut groups = lock(&self.groups);
         let Some(groups) = groups.as_mut() else { return Err(Failure::ShuttingDown) };
         let shard = Shard { index: index as u16, count: specs.len() as u16 };
@@ -127,6 +163,9 @@ impl Transactions {
         // A cluster that is bootstrapped with shards must refuse older nodes even before all its members have started.
         if shard != Shard::ONLY {
             self.services.node.redis.gate.enable(Feature::Version7);
+        }
+        if self.services.node.ring.load().buckets.resharding(bucket).is_some() {
+            self.services.node.redis.gate.enable(Feature::Version9);
         }
         let host = self.host(Bytes::copy_from_slice(bucket), spec.group.id, shard);
         let group = Arc::new(Group::new(host, spec.slots, self.redis));
@@ -146,6 +185,7 @@ impl Transactions {
             shard,
             quota: Mutex::default(),
             counted_bytes: AtomicU64::new(0),
+            write_rate_max: AtomicU64::new(0),
             arbiter,
         }
     }
@@ -188,7 +228,11 @@ async fn follow_ring(all: Weak<Transactions>) -> Option<()> {
             for group in all.all() {
                 inactive.remove(&group.id());
             }
-            for (id, group) in lock(&all.groups).as_mut()?.extract_if(.., |_, group| group.is_closed()) {
+            for group in all.all_others() {
+                group.host.count_bytes(0);
+                inactive.remove(&group.id());
+            }
+            for (id, group) in lock(&all.groups).as_mut()?.extract_if(.., |_, group| group.is_removed()) {
                 group.host.count_bytes(0);
                 inactive.insert(id, Some(group.is_stopping.clone()));
             }
@@ -222,7 +266,7 @@ impl Groups for Transactions {
     fn serve(&self, from: StoreId, message: Bytes, responder: Responder) {
         match decode(&message) {
             Ok(Envelope::Group { bucket, group, message }) => {
-                if let Ok(group) = self.find(&bucket, |specs| specs.iter().position(|spec| spec.group.id == group)) {
+                if let Ok(group) = self.find_any(&bucket, |spec| spec.group.id == group) {
                     group.serve(from, message, responder);
                 } else if matches!(message, Message::Execute(..) | Message::ExecuteFor(..) | Message::Relay(..)) {
                     responder.send(encode(&Response::NotLeader));
@@ -239,6 +283,9 @@ impl Groups for Transactions {
                 responder.send(encode(&usage::sizes_of_led(&self.shards(&bucket).unwrap_or_default())))
             }
             Ok(Envelope::AllUsage) => responder.send(encode(&usage::of_led(&self.all()))),
+            Ok(Envelope::Resharding { bucket, checks_disk }) => {
+                responder.send(encode(&self.node_state(&bucket, checks_disk)))
+            }
             Err(error) => log::warn!("ignoring a malformed message from store {from}: {error}"),
         }
     }
@@ -388,8 +435,21 @@ impl Groups for Transactions {
     }
 
     fn read_batches(&self, bucket: &[u8], slots: SlotRange, after: Position) -> Pending<HistoryResponse> {
+        // A retired parent still has its last batches.
         let group = self.find(bucket, |specs| specs.iter().position(|spec| spec.slots == slots));
+        let group =
+            group.or_else(|_| self.find_any(bucket, |spec| spec.group.id == after.group && spec.slots == slots));
         Box::pin(async move { Ok(history::batches::serve(group?, after).await) })
+    }
+
+    fn reshard(&self, request: ReshardRequest) -> Pending<ReshardPlan> {
+        let all = Transactions::of(self.node());
+        Box::pin(async move { all?.run_reshard(request).await })
+    }
+
+    fn reshard_reports(&self) -> BoxFuture<'static, Vec<ReshardReport>> {
+        let all = Transactions::of(self.node());
+        Box::pin(async move { if let Ok(all) = all { all.report_reshardings().await } else { vec![] } })
     }
 
     fn has_keys(&self) -> bool {

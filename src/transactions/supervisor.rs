@@ -9,6 +9,7 @@ mod placement;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_core::id::Epoch;
 use kv_core::msgpack;
 use kv_core::sync::lock;
 use kv_node::recovery::journal_cut::LastCut;
@@ -26,6 +27,7 @@ use crate::raft::storage::{CREATED, Identity, Storage};
 use crate::raft::types::ReplicaId;
 use crate::raft::{Log, LogFault, Machine, RaftReplica};
 use crate::rescue::numbers_after;
+use crate::resharding::{copier, driver};
 use crate::{election, lifecycle, quota, repair};
 
 const LOG_TARGET: &str = "kv::transactions::supervisor";
@@ -50,14 +52,16 @@ struct Supervisor {
     /// `None` until the replica's damage has been logged.
     repair: Option<Task>,
     sweep: Option<Task>,
+    /// Those of the whole bucket, while this is the first of the shards that serve it.
+    bucket_tasks: Option<[Task; 3]>,
+    /// With the plan that it copies for.
+    copier: Option<(Epoch, Task)>,
 }
 
-/// Runs until the group is closed or the node stops.
+/// Runs until the group is removed or the node stops.
 pub async fn run(group: Arc<Group>, mut is_stopping: watch::Receiver<bool>) {
     let host = group.host.clone();
     let _tasks = [Task::spawn(group.clone().follow_leader()), Task::spawn(group.clone().confirm_replies())];
-    let _bucket_tasks = (host.shard.index == 0)
-        .then(|| [Task::spawn(lifecycle::drive(host.clone())), Task::spawn(quota::divide(host.clone()))]);
     let mut supervisor = Supervisor {
         group,
         storage: Storage::new(host.clone(), None),
@@ -72,7 +76,10 @@ pub async fn run(group: Arc<Group>, mut is_stopping: watch::Receiver<bool>) {
         maintenance: vec![],
         repair: None,
         sweep: None,
+        bucket_tasks: None,
+        copier: None,
     };
+    supervisor.update_bucket_tasks();
     tokio::select! {
         biased;
         _ = is_stopping.wait_for(|is_stopping| *is_stopping) => {}
@@ -95,11 +102,13 @@ impl Supervisor {
         self.load().await?;
         while let Some(spec) = self.host.spec() {
             presence.mark_unchanged();
+            self.update_bucket_tasks();
             self.check_health().await;
             self.place(&spec).await?;
             let mut tick = sleep(self.host.until_tick(TICK));
             let Some(replica) = self.group.replica() else {
                 (self.leadership, self.election) = Default::default();
+                self.copier = None;
                 tick.await;
                 continue;
             };
@@ -107,7 +116,9 @@ impl Supervisor {
             role.mark_unchanged();
             let next_index = replica.machine.applied().map_or(0, |applied| applied.index + 1);
             self.run_role(&replica).await;
-            let is_idle = self.host.is_only_node() && self.leadership.as_ref().is_some_and(Leadership::is_idle);
+            let is_copied = self.update_copier(&replica);
+            let is_idle =
+                !is_copied && self.host.is_only_node() && self.leadership.as_ref().is_some_and(Leadership::is_idle);
             if is_idle {
                 tick = sleep(self.host.until_tick(IDLE_INTERVAL));
             }
@@ -120,6 +131,31 @@ impl Supervisor {
             }
         }
         Ok(())
+    }
+
+    fn update_bucket_tasks(&mut self) {
+        if self.host.shard.index > 0 || self.group.is_closed() {
+            self.bucket_tasks = None;
+        } else if self.bucket_tasks.is_none() {
+            let host = || self.host.clone();
+            self.bucket_tasks = Some([
+                Task::spawn(lifecycle::drive(host())),
+                Task::spawn(quota::divide(host())),
+                Task::spawn(driver::drive(host())),
+            ]);
+        }
+    }
+
+    /// Returns whether the group is being copied to new shards.
+    fn update_copier(&mut self, replica: &Arc<RaftReplica>) -> bool {
+        let plan = self.group.copied_in();
+        let has_copier = self.group.live_copier().is_some();
+        self.copier.take_if(|(began, task)| Some(*began) != plan || !task.is_running());
+        let Some(plan) = plan else { return false };
+        if self.copier.is_none() && !has_copier && self.group.leader().is_some() && !self.group.is_damaged() {
+            self.copier = Some((plan, Task::spawn(copier::run(self.group.clone(), replica.clone(), plan))));
+        }
+        true
     }
 
     fn is_starting(&self) -> bool {
@@ -237,6 +273,7 @@ impl Supervisor {
     async fn stop_replica(&mut self) {
         (self.leadership, self.election, self.maintenance) = Default::default();
         self.repair = None;
+        self.copier = None;
         let replica = lock(&self.group.local).replica.take();
         if let Some(replica) = replica {
             replica.stop().await;

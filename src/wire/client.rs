@@ -17,6 +17,7 @@ use crate::handshake::VERSION_9;
 use crate::history::{HistoryRequest, HistoryResponse};
 use crate::index::{IndexChange, IndexDefinition, IndexReport};
 use crate::report::{BackupAnswer, SnapshotRoots};
+use crate::resharding::{ReshardPlan, ReshardReport, ReshardRequest};
 use crate::restore::{RestorePage, Restored};
 use crate::workload::{WorkloadReport, WorkloadReports};
 
@@ -56,6 +57,10 @@ pub enum ClientRequest {
     ChangeIndex(Bytes, Box<IndexChange>),
     /// Answered by `History`. Safe to retry. Since version 9.
     History(Box<HistoryRequest>),
+    /// Answered by `ReshardPlan`. This and the following are from version 9.
+    Reshard(ReshardRequest),
+    /// Answered by `Reshardings`.
+    Reshardings,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -104,6 +109,8 @@ pub enum ClientResponse {
     Indexes(Vec<IndexDefinition>),
     IndexChanged,
     History(Box<HistoryResponse>),
+    ReshardPlan(Box<ReshardPlan>),
+    Reshardings(Vec<ReshardReport>),
 }
 
 impl ClientRequest {
@@ -122,8 +129,10 @@ impl ClientRequest {
             | ClientRequest::BrokenLinks
             | ClientRequest::IndexReports
             | ClientRequest::History(_)
+            | ClientRequest::Reshardings
             | ClientRequest::Losses => 0,
             ClientRequest::Indexes(_) | ClientRequest::ChangeIndex(..) => self.encode().0.len(),
+            ClientRequest::Reshard(request) => request.bucket.len(),
             ClientRequest::AcceptLoss(losses) => size_of_val(&losses.shards[..]),
             ClientRequest::Restore(page) => crate::peer::weight_of(&page.objects),
         }
@@ -153,6 +162,8 @@ impl ClientResponse {
             ClientResponse::Backup(BackupAnswer::Page(page)) => page.weight(),
             ClientResponse::Backup(_) | ClientResponse::IndexChanged => 0,
             ClientResponse::History(response) => response.weight(),
+            ClientResponse::ReshardPlan(plan) => size_of_val(&plan.disks[..]),
+            ClientResponse::Reshardings(reports) => size_of_val(&reports[..]),
             ClientResponse::IndexReports(reports) => size_of_val(&reports[..]),
             ClientResponse::Indexes(definitions) => definitions.iter().map(IndexDefinition::weight).sum(),
             ClientResponse::Impaired(nodes) => nodes.len() * size_of::<Impairment>(),

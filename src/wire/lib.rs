@@ -42,6 +42,8 @@ pub mod publication;
 pub mod relay;
 pub mod release;
 pub mod report;
+#[doc(hidden)]
+pub mod resharding;
 pub mod resolver;
 pub mod restore;
 #[doc(hidden)]

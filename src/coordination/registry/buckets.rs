@@ -10,7 +10,7 @@ use kv_core::group::Phase;
 use kv_core::id::Epoch;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::limits::Limits;
-use kv_core::shard::ShardSpec;
+use kv_core::shard::{Resharding, ShardSpec};
 use kv_wire::boxed;
 
 use super::access::{self, Attempts, WriteOutcome};
@@ -143,6 +143,11 @@ pub async fn update_bucket(
         check(name, &settings, cluster.replication)?;
         check_change(&before, &settings, &ring.value, cluster.replication)
             .map_err(|reason| Error::Invalid { reason: format!("bucket '{name}': {reason}") })?;
+        let is_resharding = ring.value.reshardings().get(name).is_some_and(Resharding::is_running);
+        if is_resharding && (becomes_ordinary || settings.shards != before.shards || settings.n != before.n) {
+            let reason = format!("bucket '{name}' is getting more shards; wait until that has ended, or cancel it");
+            return Err(Error::Invalid { reason });
+        }
         let groups = if is_new {
             Some(ring.value.new_groups(name, &settings, first_phase))
         } else if settings.shards != before.shards {

@@ -206,6 +206,9 @@ fn records(
         let record = BucketRecord { properties, epoch, rest: Rest::new() };
         changes.push(access::create(paths::bucket(&name)?, &record, persistent)?);
     }
+    for (name, plan) in saved.iter().flat_map(|saved| saved.buckets.reshardings()) {
+        ring.set_resharding(name, Some(plan.clone()));
+    }
     changes.push(access::create(paths::path(paths::RING)?, &ring, persistent)?);
     Ok(changes)
 }

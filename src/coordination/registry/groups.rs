@@ -33,7 +33,7 @@ impl RingRecord {
         places.any(|place| place.named().any(|named| *named == store))
     }
 
-    /// The IDs of the latest groups that were closed while empty, oldest first.
+    /// The IDs of the latest groups that were closed while empty or replaced by others, oldest first.
     #[doc(hidden)]
     pub fn closed_groups(&self) -> Vec<u64> {
         self.checked_field(CLOSED_GROUPS)
@@ -81,7 +81,7 @@ impl RingRecord {
         self.rest.insert(section.into(), entries.into());
     }
 
-    fn add_closed_groups(&mut self, specs: &[ShardSpec]) {
+    pub(super) fn add_closed_groups(&mut self, specs: &[ShardSpec]) {
         let mut closed = self.closed_groups();
         closed.extend(specs.iter().map(|spec| spec.group.id));
         self.rest.insert(CLOSED_GROUPS.into(), json!(closed[closed.len().saturating_sub(CLOSED_GROUPS_MAX)..]));

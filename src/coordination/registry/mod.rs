@@ -75,6 +75,7 @@ mod reading;
 pub mod rebuild;
 mod records;
 mod register;
+mod resharding;
 mod shards;
 mod stored;
 #[cfg(test)]
@@ -104,6 +105,8 @@ pub use records::{
     StoreState, Was,
 };
 pub use register::{Admitted, Joiner, acknowledge, register};
+#[doc(hidden)]
+pub use resharding::{ReshardStep, advance_resharding, begin_resharding};
 pub use stored::{StoredError, decode_membership, encode_membership};
 pub use view::{Staged, View};
 pub use voters::{VOTERS_MIN, adjust_voters, adjusted_voters};

@@ -14,12 +14,14 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::compat::Extensions;
+use super::resharding::StoredReshardings;
 use super::shards::ShardedBuckets;
 
 // The released `RingRecord` cannot gain fields, so these are in its `rest`.
 pub(super) const GROUPS: &str = "groups";
 pub(super) const SHARDS: &str = "shards";
 pub(super) const CLOSED_GROUPS: &str = "closed_groups";
+pub(super) const RESHARDINGS: &str = "reshardings";
 pub(super) const POLICIES: &str = "policies";
 
 /// The fields that this release does not know.
@@ -66,6 +68,7 @@ fn checked_rest<'de, D: Deserializer<'de>>(from: D) -> Result<Rest, D::Error> {
     decode_field::<GroupSpecs>(&rest, GROUPS).map_err(D::Error::custom)?;
     decode_field::<ShardedBuckets>(&rest, SHARDS).map_err(D::Error::custom)?;
     decode_field::<Vec<u64>>(&rest, CLOSED_GROUPS).map_err(D::Error::custom)?;
+    decode_field::<StoredReshardings>(&rest, RESHARDINGS).map_err(D::Error::custom)?;
     decode_field::<Extensions>(&rest, POLICIES).map_err(D::Error::custom)?;
     Ok(rest)
 }

@@ -8,6 +8,7 @@ use kv_core::group::GroupSpecs;
 use serde::{Deserialize, Serialize};
 
 use super::compat::Extensions;
+use super::resharding::{self, StoredReshardings};
 use super::shards::{self, ShardedBuckets};
 use crate::Membership;
 
@@ -39,6 +40,8 @@ struct StoredFile<M, U> {
     shards: ShardedBuckets,
     #[serde(default, skip_serializing_if = "Extensions::is_empty")]
     policies: Extensions,
+    #[serde(default, skip_serializing_if = "StoredReshardings::is_empty")]
+    reshardings: StoredReshardings,
 }
 
 pub fn encode_membership(membership: &Membership, users: &Users) -> Result<Vec<u8>, StoredError> {
@@ -51,6 +54,7 @@ pub fn encode_membership(membership: &Membership, users: &Users) -> Result<Vec<u
         groups,
         shards,
         policies,
+        reshardings: resharding::encode_all(membership.buckets.reshardings()),
     })?)
 }
 
@@ -61,7 +65,8 @@ pub fn decode_membership(content: &[u8]) -> Result<(Membership, Users), StoredEr
     }
     let stored: StoredFile<Membership, Users> = serde_json::from_slice(content)?;
     let buckets = Buckets::resolve(stored.policies.join_all(&stored.membership.buckets.into()))
-        .with_groups(shards::join(stored.groups, stored.shards));
+        .with_groups(shards::join(stored.groups, stored.shards))
+        .with_reshardings(resharding::decode_all(stored.reshardings));
     Ok((Membership { buckets, ..stored.membership }, stored.users.unwrap_or_default()))
 }
 

@@ -51,7 +51,9 @@ impl View {
             replication: self.cluster.replication,
             members: self.ring.placed(),
             slices: self.ring.slices.clone(),
-            buckets: Buckets::resolve(self.bucket_settings()).with_groups(self.ring.groups()),
+            buckets: Buckets::resolve(self.bucket_settings())
+                .with_groups(self.ring.groups())
+                .with_reshardings(self.ring.reshardings()),
         }
     }
 

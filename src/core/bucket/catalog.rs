@@ -6,7 +6,7 @@ use super::{BucketSettings, CollectionMode, Locality, SizeLimit};
 use crate::compat::ReleasedBuckets;
 use crate::database::database_of;
 use crate::key::DEFAULT_BUCKET;
-use crate::shard::{Shard, ShardMap, ShardSpec};
+use crate::shard::{Resharding, Shard, ShardMap, ShardSpec};
 
 /// The buckets that have their own properties, by name.
 pub type BucketMap = BTreeMap<String, BucketSettings>;
@@ -38,6 +38,7 @@ pub struct Buckets {
     has_importer: bool,
     has_shards: bool,
     groups: ShardMap,
+    reshardings: BTreeMap<String, Resharding>,
     pub(crate) released: ReleasedBuckets,
 }
 
@@ -76,6 +77,7 @@ impl Buckets {
             has_importer,
             has_shards: false,
             groups: ShardMap::new(),
+            reshardings: BTreeMap::new(),
             released,
         }
     }
@@ -83,6 +85,24 @@ impl Buckets {
     #[must_use]
     pub fn with_groups(self, groups: ShardMap) -> Buckets {
         Buckets { has_shards: groups.values().any(|shards| shards.len() > 1), groups, ..self }
+    }
+
+    #[must_use]
+    pub fn with_reshardings(self, reshardings: BTreeMap<String, Resharding>) -> Buckets {
+        Buckets { reshardings, ..self }
+    }
+
+    pub fn reshardings(&self) -> &BTreeMap<String, Resharding> {
+        &self.reshardings
+    }
+
+    pub fn resharding(&self, name: &[u8]) -> Option<&Resharding> {
+        self.reshardings.get(str::from_utf8(name).ok()?)
+    }
+
+    /// See [`Resharding::other_shards`].
+    pub fn other_shards(&self, name: &[u8]) -> &[ShardSpec] {
+        self.resharding(name).map_or(&[], Resharding::other_shards)
     }
 
     #[inline]

@@ -74,7 +74,7 @@ properties! {
     /// To change it, the bucket must be empty and all nodes must be up.
     transactions: bool = false, since: 5, is_inherited: false;
     /// The number of Raft groups, each with a range of Redis Cluster's hash slots. With more than 1, the keys of a
-    /// transaction or script must share a hash tag. To change it, the bucket must be empty.
+    /// transaction or script must share a hash tag. A bucket with keys can only grow to a multiple of its number.
     shards: ShardCount = 1, since: 7, applies: WithTransactions, is_inherited: false;
     /// "zone" counts r and w among the replicas in the zone of the node that receives a request, and replicates to
     /// the other zones asynchronously.

@@ -17,6 +17,7 @@ use super::tree::Load;
 use super::{PageError, PageResult, PageSource};
 use crate::key::Key;
 use crate::mutant;
+use crate::value::page_diff::PageLink;
 
 /// Roughly the children of two branch pages.
 const SHARED_PAGES_USUAL: usize = 128;
@@ -135,6 +136,23 @@ pub fn children(branch: &[u8]) -> PageResult<Vec<(PageId, bool)>> {
         Ok(None)
     })?;
     Ok(children)
+}
+
+pub(crate) fn root_links(value: &[u8]) -> PageResult<Vec<PageLink>> {
+    let trees = Parts::of(value)?.trees.into_iter().map(links);
+    Ok(trees.collect::<PageResult<Vec<_>>>()?.concat())
+}
+
+/// Verifies the content of a slot, and returns it with its links.
+pub(crate) fn open_page(link: PageLink, found: Option<Bytes>) -> PageResult<(Bytes, Vec<PageLink>)> {
+    let page = PageId { slot: link.slot, hash: link.hash }.verify(found)?;
+    let links = links(&page)?;
+    Ok((page, links))
+}
+
+fn links(page: &[u8]) -> PageResult<Vec<PageLink>> {
+    let height = page::open(page)?.0.saturating_sub(1);
+    Ok(children(page)?.into_iter().map(|(PageId { slot, hash }, _)| PageLink { height, slot, hash }).collect())
 }
 
 /// The value with all pages attached.

@@ -8,6 +8,7 @@ mod leaders;
 mod placement;
 mod primaries;
 mod quota;
+mod resharding;
 mod slots;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ pub use self::leaders::preferred_leaders;
 pub use self::placement::Placement;
 pub use self::primaries::{SlotPrimaries, SlotPrimary};
 pub use self::quota::{Quota, Usage, quotas};
+pub use self::resharding::{ReshardStage, Resharding, check_growth};
 pub use self::slots::{SLOTS, SlotRange, hash_slot};
 use crate::group::{GroupSpec, home_partition};
 use crate::id::{Epoch, StoreId};

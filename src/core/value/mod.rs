@@ -1,5 +1,6 @@
 //! The value of a key as commands see it, in any kind of bucket.
 
+pub mod page_diff;
 pub mod paged_string;
 
 use std::sync::Arc;

@@ -92,7 +92,9 @@ impl RingView {
 
     fn spread_leaders(&self) -> BTreeMap<u64, StoreId> {
         let mut leaders = BTreeMap::new();
-        for (name, specs) in self.buckets.groups().iter().filter(|(_, specs)| specs.len() > 1) {
+        let serving = self.buckets.groups().iter().map(|(name, specs)| (name, &specs[..]));
+        let others = self.buckets.reshardings().iter().map(|(name, plan)| (name, plan.other_shards()));
+        for (name, specs) in serving.chain(others).filter(|(_, specs)| specs.len() > 1) {
             let bucket = self.buckets.settings(name.as_bytes());
             let is_in_zone = |store: &StoreId| {
                 self.ring.member(*store).is_some_and(|member| bucket.leader_zone.as_ref() == Some(&member.zone))

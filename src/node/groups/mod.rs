@@ -22,6 +22,7 @@ use kv_wire::history::{BaseCursor, BasePage, HistoryResponse, Position};
 use kv_wire::index::PausedIndex;
 use kv_wire::index::{IndexChange, IndexDefinition, IndexReport};
 use kv_wire::list::{ListPage, ListRequest};
+use kv_wire::resharding::{ReshardPlan, ReshardReport, ReshardRequest};
 
 pub use self::services::{Responder, Services};
 use crate::actors::coordinator::messages::OrderedCall;
@@ -102,6 +103,11 @@ pub trait Groups: Any + Send + Sync {
 
     /// See [`kv_wire::history::HistoryCommand::ReadBatches`].
     fn read_batches(&self, bucket: &[u8], slots: SlotRange, after: Position) -> Pending<HistoryResponse>;
+
+    fn reshard(&self, request: ReshardRequest) -> Pending<ReshardPlan>;
+
+    /// Asks all nodes, if the ring has a resharding.
+    fn reshard_reports(&self) -> BoxFuture<'static, Vec<ReshardReport>>;
 
     /// Whether the replica of any group on this node has keys.
     fn has_keys(&self) -> bool;

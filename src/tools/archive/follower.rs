@@ -38,7 +38,9 @@ pub async fn follow(session: &Session, shard: &ShardName) {
             session.next_round().await;
         }
     }
-    if let Some(writer) = follower.current {
+    if let Some(mut writer) = follower.current {
+        // After a resharding, the former shard still has its last batches for a moment.
+        while writer.step().await.is_ok_and(|has_more| has_more) {}
         writer.close().await;
     }
 }

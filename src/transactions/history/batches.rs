@@ -117,7 +117,10 @@ impl BatchReader {
                 reader.position.next_index = index + 1;
                 let EntryPayload::Normal(batch) = entry.payload else { continue };
                 bytes += batch.bytes();
-                if reader.is_followed_by(entry.log_id, &batch) {
+                if batch.base == BatchId::default() && batch.header.is_closed && batch.header.namespace > 0 {
+                    // A child of a resharding. Its first batches are no state that the bucket has had.
+                    return Err(ReadError::Truncated);
+                } else if reader.is_followed_by(entry.log_id, &batch) {
                     reader.push(batch);
                 } else if batch.base.number > reader.position.batch {
                     break;

@@ -56,6 +56,11 @@ impl LogRetention {
         if now_ms < latest.at_ms + LIFETIME_MS { latest.bytes } else { 0 }
     }
 
+    /// Whether a reader has asked lately.
+    pub fn is_in_use(&self, now_ms: u64) -> bool {
+        now_ms < lock(&self.0).latest.at_ms + ACTIVE_MS
+    }
+
     pub async fn request(&self, services: &Services, bytes: u64) {
         let request = Request { bytes, at_ms: services.node.env.wall_ms() };
         {

@@ -7,6 +7,8 @@ use std::cell::LazyCell;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
@@ -17,6 +19,7 @@ use kv_node::runtime::tasks;
 use openraft::LogIdOptionExt;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet, spawn_local};
+use tokio::time::sleep;
 
 use super::Requester;
 use super::confirmation::Confirmer;
@@ -30,6 +33,8 @@ use crate::state::{Batch, BatchId, Dependency, Executor, Finished, Outcome};
 const READ_BYTES_MAX: usize = 4 << 20;
 /// With this many in flight, further reads wait and share the next confirmation.
 const CONFIRMATIONS_MAX: usize = 16;
+/// How long a resharding may delay the next batch.
+const THROTTLE_DELAY_MAX: Duration = Duration::from_millis(250);
 
 pub(super) struct PendingReplies {
     replica: Arc<RaftReplica>,
@@ -169,6 +174,8 @@ async fn commit(
         return false;
     }
     let host = &replica.storage.host;
+    let bytes = Batch::OVERHEAD_BYTES + batch.bytes();
+    let is_closed = batch.header.is_closed;
     let round = (host.shard.count > 1).then(|| host.shared.lockstep[host.arbiter].join());
     let Some(written) = replica.raft.client_write(batch).await.ok().filter(|written| written.data) else {
         return false;
@@ -176,6 +183,10 @@ async fn commit(
     release(&replica, &publisher, written.log_id.index, finished);
     if let Some(round) = round {
         round.wait_for_others().await;
+    }
+    let rate = host.write_rate_max.load(Ordering::Relaxed);
+    if rate > 0 && !is_closed {
+        sleep(Duration::from_micros(bytes as u64 * 1_000_000 / rate).min(THROTTLE_DELAY_MAX)).await;
     }
     true
 }

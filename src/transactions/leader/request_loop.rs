@@ -161,6 +161,8 @@ impl RequestLoop<'_> {
     /// Gives the executor its part of the bucket's size limit, and returns the whole limit.
     fn apply_limit(&mut self, executor: &mut Executor<Requester>, is_serving: bool) -> Option<SizeLimit> {
         let (limit, order) = self.host.limit();
+        // A closed shard neither evicts nor counts towards the limit.
+        let limit = limit.filter(|_| !executor.is_closed());
         let is_shared = limit.is_some_and(|limit| limit.is_shared);
         // Other shards or databases may have grown since the quota was computed.
         let is_stale = !self.has_new_quota && (self.host.shard != Shard::ONLY || is_shared);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{Either, OptionFuture};
+use kv_core::group::Phase;
 use kv_core::id::StoreId;
 use kv_core::mutant;
 use kv_core::request::{Failure, Kind};
@@ -96,7 +97,13 @@ impl<'a, 'i> Delivery<'a, 'i> {
                 }
             }
 
-            let awaits_response = leader.is_serving || self.group.is_closed();
+            if mutant!(RetryInChild)
+                && self.may_have_written()
+                && let Some(spec) = self.group.host.spec().filter(|spec| spec.phase == Phase::Closing)
+            {
+                return Err(Failure::Moved { epoch: spec.since });
+            }
+            let awaits_response = leader.is_serving || self.group.is_removed();
             if leader.is_serving {
                 // The leader answers only a request's latest attempt.
                 in_flight.set(None);
@@ -104,7 +111,7 @@ impl<'a, 'i> Delivery<'a, 'i> {
                     in_flight.set(Some(self.send_attempt(leader.route)));
                 }
             } else if awaits_response {
-                // The supervisor of a closed group no longer looks for a leader, so only the attempt in flight can
+                // The supervisor of a removed group no longer looks for a leader, so only the attempt in flight can
                 // still tell whether a write took effect.
                 if self.kind == Kind::Read || in_flight.is_none() {
                     return Err(self.unanswered());
@@ -270,7 +277,7 @@ impl<'a, 'i> Delivery<'a, 'i> {
 
 impl Group {
     fn keeps_blocked_clients(&self) -> bool {
-        !self.is_closed() && !self.host.node().redirects_clients() && !mutant!(AbandonBlockedPop)
+        !self.is_removed() && !self.host.node().redirects_clients() && !mutant!(AbandonBlockedPop)
     }
 
     /// See [`Response::Unconfirmed`].
@@ -300,7 +307,7 @@ impl Group {
 
     fn unanswered(&self, may_have_written: bool) -> Failure {
         let name = self.host.name();
-        if self.is_closed() {
+        if self.is_removed() {
             return match may_have_written {
                 true => Failure::OutcomeUnknown(format!("the shards of bucket {name} changed during the request")),
                 false => Failure::Moved { epoch: self.host.node().ring.load().ring.epoch },

@@ -19,7 +19,9 @@ impl Group {
         let replica = self.replica()?;
         let machine = replica.machine.clone();
         let index = machine.applied().index()?;
-        if self.is_damaged() || index < self.client.seen_index() || machine.header().is_closed {
+        // A child of a resharding is empty before it is closed, and this node has seen its keys only in its parent.
+        let may_lack_copy = machine.header().batch.number == 0 && self.shard().count > 1;
+        if may_lack_copy || self.is_damaged() || index < self.client.seen_index() || machine.header().is_closed {
             return None;
         }
         // No entry may be applied during the read.

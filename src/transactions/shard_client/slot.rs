@@ -10,7 +10,7 @@ use kv_core::quorum::size::{read_sizes, write_sizes};
 use kv_core::request::{Failure, Kind, Options};
 use kv_core::sync::lock;
 use kv_node::runtime::env::{Moment, now};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout_at};
 
 use super::delivery::{Delivery, Interrupt};
 use crate::group::Group;
@@ -20,6 +20,7 @@ use crate::state::strings::Strings;
 use crate::state::{Attempt, Language, LeaderRequest, Outcome, WaitMode};
 
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(10);
+const REOPENING_DELAY: Duration = Duration::from_millis(5);
 
 pub struct Submission<'a, 'i> {
     pub request: LeaderRequest,
@@ -123,11 +124,59 @@ impl RequestSlot {
         }
     }
 
+    /// Unless it may block, a request waits while the shard is closed. It then fails with [`Failure::Moved`] if the
+    /// bucket has other shards.
     pub async fn submit(&self, submission: Submission<'_, '_>) -> Result<LeaderReplies, Failure> {
-        let group = &self.group;
-        if group.is_placeholder() {
+        if self.group.is_placeholder() {
             return self.submit_to_placeholder(submission).await;
         }
+        let Submission { kind, options, deadline, .. } = submission;
+        let kept = submission.interrupt.is_none().then(|| submission.request.clone());
+        match self.submit_once(submission).await {
+            Err(Failure::Moved { epoch }) if let Some(request) = kept => {
+                Box::pin(
+                    self.submit_after_closing(Submission { request, kind, options, deadline, interrupt: None }, epoch),
+                )
+                .await
+            }
+            result => result,
+        }
+    }
+
+    async fn submit_after_closing(
+        &self,
+        refused: Submission<'_, '_>,
+        mut epoch: Epoch,
+    ) -> Result<LeaderReplies, Failure> {
+        let Submission { request, kind, options, deadline, .. } = refused;
+        let host = &self.group.host;
+        let limit = deadline.unwrap_or_else(|| now() + host.node().config.node.timing.request_timeout());
+        let mut presence = host.services.presence.clone();
+        loop {
+            presence.mark_unchanged();
+            if self.group.is_closed() || now() >= limit {
+                return Err(Failure::Moved { epoch });
+            } else if !host.has_reopened_after(epoch) {
+                if let Ok(Err(_)) = timeout_at(limit, presence.changed()).await {
+                    return Err(Failure::ShuttingDown);
+                }
+                continue;
+            }
+            // The leader's node may see the new ring a little later than this one.
+            sleep(REOPENING_DELAY).await;
+            match self
+                .submit_once(Submission { request: request.clone(), kind, options, deadline, interrupt: None })
+                .await
+            {
+                Err(Failure::Moved { epoch: later }) => epoch = later,
+                result => return result,
+            }
+        }
+    }
+
+    #[inline(always)]
+    async fn submit_once(&self, submission: Submission<'_, '_>) -> Result<LeaderReplies, Failure> {
+        let group = &self.group;
         let Submission { mut request, kind, options, deadline, interrupt } = submission;
         let requirements = self.check(&request, kind, options)?;
         request.replicas = requirements.replicas;

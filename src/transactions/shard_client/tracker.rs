@@ -122,7 +122,7 @@ impl LeaderTracker {
         self.known.send_if_modified(|known| !known.is_serving);
     }
 
-    fn has_requests(&self) -> bool {
+    pub fn has_requests(&self) -> bool {
         self.known.receiver_count() > 0
     }
 }

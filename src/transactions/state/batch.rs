@@ -31,7 +31,7 @@ pub struct Header {
     /// The trees whose pages have yet to be deleted.
     pub discarded_trees: u64,
     pub events: EventFilter,
-    /// The latest attempt to make the bucket ordinary.
+    /// The latest attempt to make the bucket ordinary, or to give it other shards.
     pub closing: Epoch,
     pub is_closed: bool,
     /// The number of keys that have ever been evicted.
@@ -71,6 +71,9 @@ pub struct IndexState {
     /// The hash of the catalog, or zero if there is none.
     pub catalog: u64,
     pub tasks: u64,
+    /// The part of [`Totals::digest`] that index entries have contributed since all nodes run release 0.1.7.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub digest: u64,
 }
 
 impl IndexState {
@@ -82,6 +85,10 @@ impl IndexState {
 impl Header {
     /// When the leader next has work that no request asks for.
     pub fn cleanup_due_ms(&self) -> Option<u64> {
+        // A closed shard and its children must keep the same records.
+        if self.is_closed {
+            return None;
+        }
         if self.discarded_trees > 0 { Some(0) } else { (self.deadlines > 0).then_some(self.next_expiry_ms) }
     }
 }

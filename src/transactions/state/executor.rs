@@ -25,6 +25,7 @@ pub use self::reads::{DeferredRead, read_committed, run_without_effect};
 use super::abort::Abort;
 use super::batch::Batch;
 use super::dependency::Dependency;
+use super::entry::Entry;
 use super::layers::{SharedLayers, WARMED_KEYS};
 use super::request::{Attempt, Language, LeaderRequest, Outcome, WaitMode};
 use super::strings::{self, Strings};
@@ -121,11 +122,20 @@ impl<R: Requester> Executor<R> {
         }
     }
 
-    /// Serves requests again if the shard has closed in an epoch whose attempt `has_failed`.
-    pub fn reopen_if(&mut self, has_failed: impl FnOnce(Epoch) -> bool) {
-        if self.transaction.header.is_closed && has_failed(self.transaction.header.closing) {
-            self.transaction.layers.lock().speculation.header.is_closed = false;
+    /// Serves requests if the shard has closed in an epoch that `is_over`.
+    pub fn reopen_if(&mut self, is_over: impl FnOnce(Epoch) -> bool) {
+        if self.transaction.header.is_closed && is_over(self.transaction.header.closing) {
+            self.transaction.header.is_closed = false;
+            let mut layers = self.transaction.layers.lock();
+            layers.speculation.header.is_closed = false;
+            // Any change makes a batch, which tells the other replicas.
+            layers.put(Entry::new(&keys::copy_position(), b""));
         }
+    }
+
+    /// As of the last run.
+    pub fn is_closed(&self) -> bool {
+        self.transaction.header.is_closed
     }
 
     pub fn push(&mut self, job: LeaderJob<R>) {
@@ -232,7 +242,7 @@ impl<R: Requester> Executor<R> {
         self.turn_end = self.transaction.turn_end();
         let mut warmed_jobs = 0;
         while !is_spent() && self.may_continue() {
-            if self.transaction.evictor.is_behind(&self.transaction.header.totals) {
+            if self.transaction.evictor.is_behind(&self.transaction.header.totals) && !self.is_closed() {
                 self.evict();
             } else if let Some(key) = self.waiters.ready.pop_front() {
                 if !self.serve_waiters(&key) {
@@ -308,6 +318,10 @@ impl<R: Requester> Executor<R> {
         }
         let ticket = *ticket;
         if job.request.language == Language::Poll {
+            // The client's cache must not rely on a shard whose children may be taking writes.
+            if self.transaction.header.is_closed {
+                return self.refuse_as_closed(job);
+            }
             let (poll, may_wait) =
                 (msgpack::decode(&job.request.context).unwrap_or_default(), job.request.mode == WaitMode::Wait);
             return self.tracking.poll(job.origin, poll, job, may_wait, self.transaction.input.now_ms);
@@ -316,7 +330,7 @@ impl<R: Requester> Executor<R> {
         let result = match self.recorded_replies(&job) {
             Ok(Some(replies)) => Ok(RunResult::Replied(replies)),
             Ok(None) if job.request.mode == WaitMode::Cancel => Ok(RunResult::Replied(Bytes::new())),
-            Ok(None) if self.transaction.header.is_closed && !native::is_close(&job.request) => {
+            Ok(None) if self.transaction.header.is_closed && !native::runs_in_closed_shard(&job.request) => {
                 return self.refuse_as_closed(job);
             }
             Ok(None) => self.execute(job.origin, &job.request),

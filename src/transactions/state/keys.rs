@@ -11,6 +11,7 @@
 //! | `s` | name | the progress of restoring a large collection |
 //! | `i` | see [`super::indexes`] | the definitions and entries of search indexes |
 //! | `r` | origin, slot | the replies to a request. These are in the last namespace, which is never flushed. |
+//! | `c` | nothing | the last step that a child of a resharding has taken, also in the last namespace |
 
 use bytes::Bytes;
 use kv_core::id::{Partition, StoreId};
@@ -22,6 +23,7 @@ pub const DISCARDED: u8 = b'd';
 pub const INDEX: u8 = b'i';
 const STAGED: u8 = b's';
 const REPLIES: u8 = b'r';
+const COPY_POSITION: u8 = b'c';
 pub const REPLY_NAMESPACE: u64 = u64::MAX;
 
 /// A namespace and a kind.
@@ -119,6 +121,10 @@ pub fn origin(origin: StoreId) -> Vec<u8> {
 
 pub fn replies(origin: StoreId, slot: u32) -> Vec<u8> {
     [&section(REPLY_NAMESPACE, REPLIES)[..], &origin.0.to_be_bytes(), &slot.to_be_bytes()].concat()
+}
+
+pub fn copy_position() -> Section {
+    section(REPLY_NAMESPACE, COPY_POSITION)
 }
 
 fn split<const N: usize>(key: &Bytes) -> ([u8; N], Bytes) {

@@ -25,6 +25,7 @@ pub mod native;
 mod pages;
 mod record;
 mod request;
+pub mod resharding;
 pub mod strings;
 #[cfg(test)]
 mod tests;
@@ -34,7 +35,7 @@ mod transaction;
 mod waiters;
 
 pub use abort::Abort;
-pub use batch::{Batch, BatchId, Header};
+pub use batch::{Batch, BatchId, Header, Totals};
 pub use cancellations::Cancellations;
 pub use delta::apply as apply_delta;
 pub use dependency::Dependency;

@@ -24,6 +24,7 @@ use super::keys;
 use super::layers::SCAN_BYTES_MAX;
 use super::record::StoredRecord;
 use super::request::{Attempt, Language, LeaderRequest};
+use super::resharding::CopyStep;
 use super::strings::{self, Strings};
 use super::transaction::{Progress, Transaction};
 
@@ -49,6 +50,10 @@ pub enum NativeStep {
     ChangeIndex(Box<IndexChange>, Option<Grants>),
     /// For the other shards.
     CopyIndexes(Definitions),
+    /// Like `Close`, for a shard with keys. This and the following are from version 9.
+    Seal(Epoch),
+    /// For a child of a resharding. Replies a [`CopyReply`](super::resharding::CopyReply).
+    Copy(Box<CopyStep>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -70,9 +75,12 @@ impl NativeStep {
     }
 }
 
-pub(super) fn is_close(request: &LeaderRequest) -> bool {
-    let is_close = |step: Bytes| matches!(msgpack::decode(&step), Ok(NativeStep::Close(_)));
-    request.language == Language::Native && Strings(request.steps.clone()).all(is_close)
+pub(super) fn runs_in_closed_shard(request: &LeaderRequest) -> bool {
+    use NativeStep::{Close, Confirm, Copy, Seal};
+    let is_allowed = |step: Bytes| {
+        matches!(blob::within(&step, || msgpack::decode(&step)), Ok(Close(_) | Confirm { .. } | Seal(_) | Copy(_)))
+    };
+    request.language == Language::Native && Strings(request.steps.clone()).all(is_allowed)
 }
 
 pub(super) fn declared_keys(step: Bytes) -> Vec<Bytes> {
@@ -132,8 +140,11 @@ pub(super) fn execute(
             if epoch > header.closing {
                 (header.closing, header.is_closed) = (epoch, is_empty);
             }
-            reply(Ok(header.is_closed), out)
+            // A shard that was sealed in this epoch is closed too, although it has keys.
+            reply(Ok(header.is_closed && is_empty), out)
         }
+        Ok(NativeStep::Seal(epoch)) => reply(Ok(transaction.seal(epoch)), out),
+        Ok(NativeStep::Copy(step)) => reply(Ok(transaction.apply_copy(*step)?), out),
         Ok(NativeStep::Barrier) => reply(Ok(()), out),
         Ok(NativeStep::ReadIndexes) => reply(Ok(transaction.definitions()?), out),
         Ok(NativeStep::MeasureIndexes) => {
@@ -238,10 +249,13 @@ fn values_of(stored: Option<StoredRecord>, transaction: &Transaction) -> Result<
     Ok(vec![stored.into_value()])
 }
 
-/// The version that a client has seen, or zero.
+/// The version that a client has seen, or zero. It may have read the key from a shard that this one has replaced.
 fn version_in(context: Option<&Bytes>, key: &Key, group: u64) -> Result<u64, Failure> {
-    let context = context.map(|context| Context::decode(context, key)).transpose();
-    Ok(context.map_err(|bad| Failure::BadContext(bad.to_string()))?.map_or(0, |seen| seen.highest(actor_of(group))))
+    let Some(context) = context else { return Ok(0) };
+    let seen = Context::decode(context, key).map_err(|bad| Failure::BadContext(bad.to_string()))?;
+    let mut versions = seen.vector.iter().map(|(actor, version)| (actor.incarnation, version));
+    let in_any_group = versions.find(|(group, version)| seen == context_of(*group, *version));
+    Ok(in_any_group.map_or_else(|| seen.highest(actor_of(group)), |(_, version)| version))
 }
 
 fn run_edit(

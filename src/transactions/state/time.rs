@@ -46,7 +46,7 @@ impl Transaction {
 
     /// Sets the time back if the clock was corrected. Returns `false` if cleanup must finish first.
     pub(super) fn follow_clock(&mut self) -> bool {
-        if self.header.time_ms > self.input.now_ms + SKEW_MS_MAX && !self.cleanup.has_failed {
+        if self.header.time_ms > self.input.now_ms + SKEW_MS_MAX && !self.cleanup.has_failed && !self.header.is_closed {
             if self.header.has_expired_entries() {
                 return false;
             }

@@ -116,7 +116,7 @@ impl Settings {
         4 * self.script_time_max
     }
 
-    fn partition_of(&self, name: &[u8]) -> Partition {
+    pub(super) fn partition_of(&self, name: &[u8]) -> Partition {
         Token::of(&self.bucket, name).partition(self.partitions)
     }
 
@@ -543,7 +543,7 @@ impl Transaction {
         from_wall_us(self.now_ms() * 1000).max(self.header.version + 1)
     }
 
-    /// Writes a record, and updates the totals and the indexes.
+    /// Writes a record with the next version.
     pub(super) fn replace(
         &mut self,
         name: Bytes,
@@ -551,18 +551,31 @@ impl Transaction {
         old: Option<StoredRecord>,
         mut new: Option<StoredRecord>,
     ) -> Result<(), Abort> {
-        let (namespace, version) = (self.header.namespace, self.next_version());
+        let version = self.next_version();
         self.header.version = version;
         if old.is_none() {
             self.header.creations += 1;
             self.created.push(xxh3_64(&name));
             self.bytes += size_of::<u64>();
         }
+        if let Some(new) = &mut new {
+            new.version = version;
+        }
+        self.write_record(name, partition, old, new)
+    }
+
+    /// Also updates the totals and the indexes.
+    #[inline(always)]
+    pub(super) fn write_record(
+        &mut self,
+        name: Bytes,
+        partition: Partition,
+        old: Option<StoredRecord>,
+        mut new: Option<StoredRecord>,
+    ) -> Result<(), Abort> {
+        let namespace = self.header.namespace;
         let entry = match &mut new {
-            Some(new) => {
-                new.version = version;
-                new.to_entry(namespace, partition, &name)
-            }
+            Some(new) => new.to_entry(namespace, partition, &name),
             None => Entry::new(&keys::record(namespace, partition, &name), b""),
         };
         let is_first_write = self.put_entry(entry)?;

@@ -51,6 +51,8 @@ impl ClientRequest {
             | ClientRequest::Indexes(_)
             | ClientRequest::ChangeIndex(..)
             | ClientRequest::History(_)
+            | ClientRequest::Reshard(_)
+            | ClientRequest::Reshardings
             | ClientRequest::AcceptLoss(_) => None,
             ClientRequest::Restore(page) => {
                 Some(BackupRequest::Read { snapshot, after: Some(frame::to_bytes(page)), strays: false })
@@ -93,6 +95,8 @@ impl ClientResponse {
             | ClientResponse::Indexes(_)
             | ClientResponse::IndexChanged
             | ClientResponse::History(_)
+            | ClientResponse::ReshardPlan(_)
+            | ClientResponse::Reshardings(_)
             | ClientResponse::Losses(_) => unreachable!("no released request has this response"),
         };
         BackupAnswer::Page(Objects { next: Some(cursor), ..Objects::default() })

@@ -25,6 +25,7 @@ use kv_test_support::wait::until_true;
 use kv_wire::client::{BackupCommand, ClientRequest};
 use kv_wire::history::{HistoryCommand, HistoryRequest};
 use kv_wire::index::IndexChange;
+use kv_wire::resharding::{ReshardCommand, ReshardRequest};
 use kv_wire::restore::RestorePage;
 use serde::de::DeserializeOwned;
 
@@ -266,12 +267,14 @@ fn native() -> Vec<(Takes, ToNode)> {
     ]
 }
 
-fn extensions() -> [(Takes, ClientRequest); 17] {
+fn extensions() -> [(Takes, ClientRequest); 19] {
     [
         (LOGIN, ClientRequest::Capabilities),
         (LOGIN, ClientRequest::Impaired),
         (LOGIN, ClientRequest::ShardRoutes),
         (WATCH, ClientRequest::Shards),
+        (WATCH, ClientRequest::Reshardings),
+        (ADMIN, ClientRequest::Reshard(ReshardRequest { bucket: "none".into(), command: ReshardCommand::Cancel })),
         (PROGRESS, ClientRequest::ShardPlan),
         (WATCH, ClientRequest::Problems),
         (LOGIN, ClientRequest::AvoidedNodes),

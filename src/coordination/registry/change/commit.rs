@@ -98,6 +98,13 @@ fn committed(
     if actions.is_empty() {
         return Err(ChangeFailure::Refused(vec![Refusal::Nothing]).into());
     }
+    if let Some(bucket) = view.ring.copying_bucket().filter(|_| !may_amend(view, actions)) {
+        let reason = format!(
+            "bucket '{bucket}' is getting more shards; commit again when that has ended, or cancel it with `kv-cli \
+             bucket shards {bucket} --cancel`"
+        );
+        return Err(Error::Invalid { reason });
+    }
     let forward = situation(view, Direction::Forward);
     let plan = change::plan(&forward, actions);
     let copies = Copies::of(view.inventory_after(&plan.parties).with_shard_voters(reports));

@@ -18,6 +18,7 @@ use bytes::{BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::writer::{PageSink, StringWriter};
+use super::page_diff::PageLink;
 
 /// A longer string is paged when it is written.
 pub const INLINE_BYTES_MAX: usize = 8 << 10;
@@ -105,6 +106,16 @@ impl Directory {
         read_page(position.slot(), hash, load).map(|page| Directory::decode(&page))
     }
 
+    fn links(&self, position: Position) -> Vec<PageLink> {
+        let extent = PageLink { height: 0, slot: position.extent_slot(), hash: self.extent };
+        let children = position.children(&position.range()).map(|(index, child)| PageLink {
+            height: child.level as u8,
+            slot: child.slot(),
+            hash: self.children[index],
+        });
+        children.chain([extent]).filter(|link| link.hash != ABSENT).collect()
+    }
+
     /// Copies what the pages below it have of `range` to `out`, which stands for that range.
     fn read(&self, position: Position, range: &Range<usize>, out: &mut [u8], load: Load) -> PageResult<()> {
         if position.children(range).any(|(index, _)| self.children[index] == ABSENT) {
@@ -132,6 +143,17 @@ fn read_page(slot: u64, hash: u64, load: Load) -> PageResult<Bytes> {
     }
     let page = load(slot)?.filter(|page| hash_of(page) == hash).ok_or(PageError::Missing)?;
     Ok(page.slice(1..))
+}
+
+/// Verifies the content of a slot, and returns it with its links.
+pub(super) fn open_page(link: PageLink, found: Option<Bytes>) -> PageResult<(Bytes, Vec<PageLink>)> {
+    let page = found.filter(|page| hash_of(page) == link.hash).ok_or(PageError::Missing)?;
+    if link.height == 0 {
+        return Ok((page, vec![]));
+    }
+    let position = Position { level: link.height.into(), start: link.slot as usize - usize::from(link.height) };
+    let links = Directory::decode(&page[1..]).links(position);
+    Ok((page, links))
 }
 
 /// Both slices are parts of the string, at the given offsets.
@@ -178,6 +200,10 @@ impl StringRoot {
         let mut out = vec![0; range.len()];
         Directory::decode(&self.directory).read(Position::root(self.len), &range, &mut out, load)?;
         Ok(out)
+    }
+
+    pub(super) fn links(&self) -> Vec<PageLink> {
+        Directory::decode(&self.directory).links(Position::root(self.len))
     }
 
     /// The slots in which the string may have extents.

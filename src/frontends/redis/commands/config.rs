@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use kv_core::bucket::PropertyChanges;
 use kv_core::request::{Failure, Kind, Options};
 use kv_node::NodeHandle;
@@ -212,9 +212,13 @@ async fn event_filter(client: &Client, new: Option<Bytes>) -> CommandResult<Byte
     let (mut step, kind) = (BytesMut::new(), if new.is_some() { Kind::Write } else { Kind::Read });
     put_words(&mut step, StepKind::EventFilter, Protocol::Resp2, new.as_slice());
     // The first shard is set last, so that all have the value that it reports.
-    let shards = Vec::from_iter(client.shards());
-    if new.is_some() {
-        try_join_all(shards[1..].iter().map(|shard| client.submit(*shard, step.clone(), kind, None))).await?;
-    }
-    Ok(client.submit(shards[0], step, kind, None).await?.replies.next().unwrap_or_default())
+    let submit = async || {
+        let shards = Vec::from_iter(client.shards());
+        if new.is_some() {
+            let others = shards[1..].iter().map(|shard| client.submit(*shard, step.clone(), kind, None));
+            join_all(others).await.into_iter().try_for_each(|result| result.map(drop))?;
+        }
+        Ok(client.submit(shards[0], step.clone(), kind, None).await?.replies.next().unwrap_or_default())
+    };
+    client.repeat_after_resharding(submit).await
 }

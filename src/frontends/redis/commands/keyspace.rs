@@ -205,9 +205,19 @@ async fn delete_all(client: &Client) -> Result<(), Failure> {
     if client.is_transactional() {
         let mut step = BytesMut::new();
         put_words(&mut step, StepKind::Command, Protocol::Resp2, &["flushdb".into()]);
-        let results =
-            join_all(client.shards().map(|shard| client.submit(shard, step.clone(), Kind::Write, None))).await;
-        return results.into_iter().try_for_each(|result| result.map(drop));
+        let mut shards = Vec::from_iter(client.shards());
+        while !shards.is_empty() {
+            let flush = async |shard| (shard, client.submit(shard, step.clone(), Kind::Write, None).await);
+            for (shard, result) in join_all(std::mem::take(&mut shards).into_iter().map(flush)).await {
+                match result {
+                    Err(failure) if client.is_resharded(shard, &failure) => {
+                        shards.extend(client.children_of(shard).into_iter().flatten());
+                    }
+                    result => drop(result?),
+                }
+            }
+        }
+        return Ok(());
     }
     let (mut next, prefix) = (Some(Cursor::START), Bytes::new());
     while let Some(cursor) = next {

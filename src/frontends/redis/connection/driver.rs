@@ -57,6 +57,8 @@ pub struct Connection {
     local_address: Option<SocketAddr>,
     /// Whether the jobs in the pipeline are for transactional buckets.
     is_forwarding: bool,
+    /// The number of shards that those jobs were planned for.
+    planned_shards: u16,
 }
 
 /// What the connection keeps of a command once its plan has taken the words.
@@ -77,7 +79,14 @@ impl Connection {
     ) -> Connection {
         let traffic = dispatcher.session.client.channel.shared.statistics.traffic.clone();
         let background = Background::new(&dispatcher.session, Socket::new(stream, input, traffic), stop);
-        Connection { dispatcher, background, pacer: Pacer::default(), local_address, is_forwarding: false }
+        Connection {
+            dispatcher,
+            background,
+            pacer: Pacer::default(),
+            local_address,
+            is_forwarding: false,
+            planned_shards: 1,
+        }
     }
 
     /// Serves the client until it leaves or the node stops.
@@ -131,7 +140,12 @@ impl Connection {
                 Plan::Task(task) => self.start_task(trace, task, word_bytes, is_read).await,
                 Plan::Step(name, step) => self.start(trace, name, Work::Step(step), word_bytes),
                 Plan::Split(split) => self.start_split(trace, split).await,
-                Plan::Forward(call) => self.start(trace, Bytes::new(), Work::Forward(call), word_bytes),
+                Plan::Forward(call) => {
+                    if call.shard.count != self.planned_shards {
+                        self.switch_shards(call.shard.count).await;
+                    }
+                    self.start(trace, Bytes::new(), Work::Forward(call), word_bytes);
+                }
                 Plan::Scatter(parts) => Box::pin(self.start_parts(trace, *parts)).await,
             }
             self.background.holds_invalidations = false;
@@ -184,6 +198,12 @@ impl Connection {
             Plan::Forward(_) | Plan::Scatter(_) => !self.is_forwarding,
             Plan::Task(_) | Plan::Step(..) | Plan::Split(_) => self.is_forwarding,
         }
+    }
+
+    /// After a resharding, a key has another queue, in which a command could overtake an earlier one.
+    async fn switch_shards(&mut self, count: u16) {
+        self.background.until(Pipeline::is_idle).await;
+        self.planned_shards = count;
     }
 
     /// Sends the remaining replies.
@@ -526,6 +546,9 @@ impl Connection {
     }
 
     async fn start_parts(&mut self, trace: Trace, Parts { calls, gatherer }: Parts) {
+        if let Some(part) = calls.iter().find(|part| part.shard.count != self.planned_shards) {
+            self.switch_shards(part.shard.count).await;
+        }
         let protocol = self.dispatcher.session.protocol;
         let ticket = self.background.pipeline.replies.reserve_gathered(protocol, gatherer, calls.len());
         for (part, forwarded) in calls.into_iter().enumerate() {

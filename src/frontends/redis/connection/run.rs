@@ -105,6 +105,8 @@ impl Run {
         let result = result.await.map(|replies| replies.replies);
         background.pipeline.recorder.expire_clock();
         let answered = match result {
+            // The commands stay in the input, and get plans for the new shards.
+            Err(failure) if client.is_resharded(Shard::ONLY, &failure) => return,
             Ok(replies) if !replies.0.is_empty() => self.pass_replies(&replies.0, &started, client, background),
             result => {
                 let failure = result.err().unwrap_or_else(unexpected_answer);

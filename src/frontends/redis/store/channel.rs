@@ -219,11 +219,16 @@ impl Channel {
         }
     }
 
-    /// The shards of a bucket that the connection has used.
+    /// The shards of a bucket that the connection has used, and the children of those that have been replaced.
     pub fn used_shards(&self, bucket: &[u8]) -> Vec<Shard> {
         let slots = self.used_slots();
-        let used = slots.values().filter(|slot| slot.bucket() == bucket && !slot.group().is_closed());
-        used.map(|slot| slot.group().shard()).collect()
+        let count = self.node.ring.load().buckets.shards(bucket).len() as u16;
+        let mut shards = vec![];
+        for group in slots.values().filter(|slot| slot.bucket() == bucket).map(|slot| slot.group()) {
+            shards.extend((!group.is_closed()).then(|| group.shard()));
+            shards.extend(group.shard().children(count).into_iter().flatten());
+        }
+        shards
     }
 
     /// The buckets to whose leaders the connection has sent a request.

@@ -23,7 +23,7 @@ use kv_transactions::{Interrupt, LeaderReplies, Submission, Transactions};
 use super::budget::abandoned;
 use super::client::{Client, bucket_of};
 use super::denials;
-use crate::error::{CommandResult, needs_one_order};
+use crate::error::{CommandError, CommandResult, needs_one_order};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum StepKind {
@@ -134,6 +134,38 @@ impl Client {
 
     pub fn shard_of_slot(&self, slot: u16) -> Shard {
         Shard::of_slot(self.node().ring.load().buckets.shards(&self.bucket), slot)
+    }
+
+    /// The shards that have the slots of one that a resharding has replaced.
+    pub fn children_of(&self, shard: Shard) -> Option<impl Iterator<Item = Shard> + use<>> {
+        shard.children(self.shards().count() as u16)
+    }
+
+    /// Whether a request for the shard has had no effect, and must go to its children.
+    pub fn is_resharded(&self, shard: Shard, failure: &Failure) -> bool {
+        matches!(failure, Failure::Moved { .. }) && self.children_of(shard).is_some()
+    }
+
+    /// Repeats `run` if a resharding has refused it. It must find its shards itself, and be safe to repeat then.
+    pub async fn repeat_after_resharding<T>(&self, mut run: impl AsyncFnMut() -> CommandResult<T>) -> CommandResult<T> {
+        loop {
+            let first = self.shards().next().unwrap_or(Shard::ONLY);
+            match run().await {
+                Err(CommandError::Store(failure)) if self.is_resharded(first, &failure) => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Repeats a read until the bucket has had the same shards throughout.
+    pub async fn read_in_same_shards<T>(&self, mut read: impl AsyncFnMut() -> T) -> T {
+        loop {
+            let count = self.shards().count();
+            let result = read().await;
+            if self.shards().count() == count {
+                return result;
+            }
+        }
     }
 
     pub fn any_shard(&self) -> Result<Shard, Failure> {

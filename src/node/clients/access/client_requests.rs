@@ -6,6 +6,7 @@ use kv_core::access::Need;
 use kv_core::request::Failure;
 use kv_wire::capabilities::Capabilities;
 use kv_wire::client::{BackupCommand, ClientRequest, ClientResponse};
+use kv_wire::resharding::{ReshardCommand, ReshardReport};
 
 use super::Caller;
 use super::requests::{ADMIN, WATCH};
@@ -31,10 +32,11 @@ impl Policy {
             // An operator needs these reports most when the node is overloaded.
             ClientRequest::Workload
             | ClientRequest::Shards
+            | ClientRequest::Reshardings
             | ClientRequest::Problems
             | ClientRequest::BrokenLinks
             | ClientRequest::IndexReports => Policy { need: WATCH, needs_permit: false, size: Ok(()) },
-            ClientRequest::AcceptLoss(_) | ClientRequest::ChangeIndex(..) => {
+            ClientRequest::AcceptLoss(_) | ClientRequest::ChangeIndex(..) | ClientRequest::Reshard(_) => {
                 Policy { need: ADMIN, needs_permit: true, size: Ok(()) }
             }
             ClientRequest::ShardPlan | ClientRequest::Losses => {
@@ -51,6 +53,14 @@ impl Policy {
 }
 
 impl NodeHandle {
+    #[doc(hidden)]
+    pub async fn reshard_reports(&self) -> Vec<ReshardReport> {
+        match self.redis.groups.get() {
+            Ok(groups) => groups.reshard_reports().await,
+            Err(_) => vec![],
+        }
+    }
+
     /// The listener supplies `capabilities`, because the node does not know the Redis commands.
     #[doc(hidden)]
     pub fn serve_request<'a>(
@@ -90,6 +100,19 @@ impl NodeHandle {
                     self.redis.groups.get()?.change_index(&bucket, *change).await?;
                     Ok(ClientResponse::IndexChanged)
                 }
+                ClientRequest::Reshard(request) => {
+                    let action = match request.command {
+                        ReshardCommand::Plan { .. } => None,
+                        ReshardCommand::Start { shards, .. } => {
+                            Some(format!("reshard {:?} to {shards}", request.bucket))
+                        }
+                        ReshardCommand::Cancel => Some(format!("cancel the resharding of {:?}", request.bucket)),
+                    };
+                    let plan = self.redis.groups.get()?.reshard(request).await?;
+                    action.inspect(|action| caller.began(action));
+                    Ok(ClientResponse::ReshardPlan(plan.into()))
+                }
+                ClientRequest::Reshardings => Ok(ClientResponse::Reshardings(self.reshard_reports().await)),
                 ClientRequest::Problems => Ok(ClientResponse::Problems(self.problems().await)),
                 ClientRequest::Losses => self.losses().await.map(ClientResponse::Losses),
                 ClientRequest::AcceptLoss(losses) => {

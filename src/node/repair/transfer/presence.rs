@@ -30,6 +30,7 @@ pub struct Presence {
     accepted_stores: BTreeSet<StoreId>,
     accepted_groups: BTreeSet<u64>,
     closed_groups: Vec<u64>,
+    resharding_obstacle: Option<&'static str>,
     limits: RateLimits,
     cordons: Cordons,
 }
@@ -52,6 +53,7 @@ impl Presence {
             accepted_stores: accepted.map(|(store, _)| *store).collect(),
             accepted_groups: view.ring.accepted_groups(),
             closed_groups: view.ring.closed_groups(),
+            resharding_obstacle: view.resharding_obstacle(),
             limits: RateLimits::default(),
             cordons: Cordons::default(),
         }
@@ -102,6 +104,11 @@ impl Presence {
     #[doc(hidden)]
     pub fn is_group_loss_accepted(&self, id: u64) -> bool {
         self.accepted_groups.contains(&id)
+    }
+
+    #[doc(hidden)]
+    pub fn resharding_obstacle(&self) -> Option<&'static str> {
+        self.resharding_obstacle
     }
 
     /// Whether the registry records that a transactional bucket's group was closed while empty.

@@ -165,6 +165,11 @@ impl Transaction {
         Ok(Definitions { revision: self.header.version, list })
     }
 
+    /// With the revision at which this shard got them.
+    pub(in crate::state) fn stored_catalog(&self) -> PageResult<Definitions> {
+        Ok(Definitions { revision: self.catalog()?.revision, ..self.definitions()? })
+    }
+
     /// The inner error is the Redis reply of a change that had no effect.
     pub fn change_indexes(
         &mut self,

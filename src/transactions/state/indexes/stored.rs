@@ -85,7 +85,11 @@ impl Transaction {
         }
         let key = self.area(key).start;
         let sum = new.map_or(0, |new| checksum(&key, new));
-        self.header.totals.digest ^= sum ^ old.map_or(0, |old| checksum(&key, old));
+        let change = sum ^ old.map_or(0, |old| checksum(&key, old));
+        self.header.totals.digest ^= change;
+        if self.input.allows_version_9 {
+            self.header.totals.indexes.digest ^= change;
+        }
         self.put(key, new.map(|new| [&sum.to_be_bytes(), new].concat()).unwrap_or_default())
     }
 
@@ -95,7 +99,7 @@ impl Transaction {
     }
 
     /// Unlike a command's read, this does not delete an expired key.
-    pub(super) fn read_record(&self, name: &Bytes) -> PageResult<Option<StoredRecord>> {
+    pub(in crate::state) fn read_record(&self, name: &Bytes) -> PageResult<Option<StoredRecord>> {
         let encoded = self.layers.lock().get(&keys::record(self.header.namespace, self.partition_of(name), name))?;
         encoded.map(|encoded| StoredRecord::decode(name, encoded)).transpose()
     }

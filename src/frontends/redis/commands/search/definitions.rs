@@ -59,7 +59,7 @@ pub fn change(arguments: &mut Arguments, session: &Session) -> CommandResult<Tas
         let groups = parts::groups(&client)?;
         if let Some(name) = emptied {
             indexes::synchronize(&groups).await?;
-            drop_with_documents(&client, &name).await?;
+            client.repeat_after_resharding(async || drop_with_documents(&client, &name).await).await?;
             indexes::complete_change(&groups).await?;
         } else {
             let result = indexes::change(&groups, change, client.caller.grants()).await?;
@@ -87,8 +87,9 @@ async fn drop_with_documents(client: &Client, name: &Bytes) -> CommandResult<()>
         }
         Ok(())
     };
-    let incomplete = |error: CommandError| {
-        coded(format!("UNKNOWN some documents may be left, and the index was not dropped: {error}"))
+    let incomplete = |error: CommandError| match &error {
+        CommandError::Store(failure) if client.is_resharded(first, failure) => error,
+        _ => coded(format!("UNKNOWN some documents may be left, and the index was not dropped: {error}")),
     };
     join_all(client.shards().map(delete_in)).await.into_iter().collect::<CommandResult<()>>().map_err(incomplete)?;
     next_position(parts::ask(client, first, Kind::Write, &words).await?).map(drop).map_err(incomplete)
@@ -135,12 +136,12 @@ pub fn alter(arguments: &mut Arguments, session: &Session) -> CommandResult<Task
     let client = session.client.clone();
     client.caller.may(Need::Listing(&client.bucket, b""))?;
     let words = [&[arguments.command().into()], arguments.rest()].concat();
-    let first = parts::first_shard(&client).ok_or_else(|| no_index("ft.alter", &words[1]))?;
+    parts::first_shard(&client).ok_or_else(|| no_index("ft.alter", &words[1]))?;
     require_version_9(&client, "ft.alter")?;
     let mut step = BytesMut::new();
     put_words(&mut step, StepKind::Command, session.protocol, &words);
     Ok(Task::new(Scope::AllKeys, async move {
-        let mut reply = client.submit(first, step, Kind::Write, None).await?.replies.next().unwrap_or_default();
+        let mut reply = submit_to_first(&client, step, Kind::Write).await?;
         if let Reply::Error(message) = decode_reply(&mut reply).ok_or_else(unexpected_answer)? {
             return Err(CommandError::Coded(message));
         }
@@ -168,12 +169,19 @@ pub fn list(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let mut step = BytesMut::new();
     put_words(&mut step, StepKind::Command, session.protocol, &["ft._list".into()]);
     Ok(Task::new(Scope::AllKeys, async move {
-        let Some(first) = parts::first_shard(&client) else {
+        if parts::first_shard(&client).is_none() {
             return Ok(Reply::Set(vec![]));
-        };
-        let reply = client.submit(first, step, Kind::Read, None).await?.replies.next();
-        Ok(Reply::Encoded(reply.ok_or_else(unexpected_answer)?))
+        }
+        submit_to_first(&client, step, Kind::Read).await.map(Reply::Encoded)
     }))
+}
+
+async fn submit_to_first(client: &Client, step: BytesMut, kind: Kind) -> CommandResult<Bytes> {
+    let submit = async || {
+        let first = client.shards().next().ok_or_else(unexpected_answer)?;
+        Ok(client.submit(first, step.clone(), kind, None).await?.replies.next().ok_or_else(unexpected_answer)?)
+    };
+    client.repeat_after_resharding(submit).await
 }
 
 pub fn list_in_shard(_: &mut Arguments, database: &mut Database) -> CommandResult {

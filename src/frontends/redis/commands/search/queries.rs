@@ -134,6 +134,7 @@ async fn describe_in_all_shards(client: &Client, mut words: Vec<Bytes>) -> Comma
         all.pause = all.pause.or(more.pause);
         Ok((definition, all))
     };
-    let (definition, description) = shards::gather(client, INFO, &words, add).await?;
+    let (definition, description) =
+        client.read_in_same_shards(async || shards::gather(client, INFO, &words, add).await).await?;
     Ok(replies::info(&definition, &kv_search::Schema::parse(&definition.arguments)?, &description))
 }

@@ -88,6 +88,10 @@ pub struct Query<'a> {
 impl Query<'_> {
     pub async fn run(&self) -> CommandResult<Outcome> {
         let _permit = self.permit().await?;
+        self.client.read_in_same_shards(async || self.run_once().await).await
+    }
+
+    async fn run_once(&self) -> CommandResult<Outcome> {
         if !allows_phases(self.client) {
             let (found, _) = self.ask_all(None).await?;
             return Ok(Outcome { matches: self.finish(found).await?, positions: vec![] });
@@ -106,7 +110,14 @@ impl Query<'_> {
     /// The next rows of a cursor in one shard, and the position after them.
     pub async fn next_batch(&self, shard: Shard, after: Position) -> CommandResult<(Vec<Row>, Option<Position>)> {
         let words = self.with_phase(&self.batch(Some(after)));
-        let response = parts::ask(self.client, shard, Kind::Read, &words).await?;
+        let response = match parts::ask(self.client, shard, Kind::Read, &words).await {
+            Err(CommandError::Store(failure)) if self.client.is_resharded(shard, &failure) => {
+                return Err(CommandError::other(
+                    "the bucket has new shards, so the cursor has ended; run its query again",
+                ));
+            }
+            response => response?,
+        };
         let (_, part) = response.ok_or_else(|| no_index(self.command, &self.words[1]))?;
         let Part::Found(found) = part.map_err(coded)? else { return Err(unexpected_answer().into()) };
         let next = found.next;

@@ -48,25 +48,32 @@ pub async fn exec(
             local => local_plans.push(Some(local)),
         }
     }
-    let declared = calls.iter().flat_map(|(one, _)| one.call.declared_keys());
-    let shard = common_shard(tokens.iter().map(|(name, _)| *name).chain(declared), &client)?;
+    let shard_of = |calls: &[(Forwarded, Protocol)]| {
+        let declared = calls.iter().flat_map(|(one, _)| one.call.declared_keys());
+        common_shard(tokens.iter().map(|(name, _)| *name).chain(declared), &client)
+    };
     if has_watch_failed {
+        shard_of(&calls)?;
         return Err(Reply::NullArray);
     }
 
     let is_read = tokens.is_empty() && calls.iter().all(|(one, _)| is_plain_read(&one.call));
     let kind = if is_read { Kind::Read } else { Kind::Write };
-    let tokens = msgpack::encode(&tokens);
+    let encoded_tokens = msgpack::encode(&tokens);
     let encode = |calls: &[(Forwarded, Protocol)], step: &mut BytesMut| {
         put_step(step, StepKind::Exec, session.protocol, |out| {
-            strings::put(out, &tokens);
+            strings::put(out, &encoded_tokens);
             calls.iter().for_each(|(one, protocol)| one.encode(*protocol, out));
         });
     };
-    let mut step = BytesMut::new();
-    encode(&calls, &mut step);
-    let first = client.submit(shard, step, kind, None).await.map_err(CommandError::from)?;
-    let replies = resubmit(&client, shard, kind, first, &mut calls, encode).await.map_err(CommandError::from)?;
+    let submit = async || {
+        let shard = shard_of(&calls)?;
+        let mut step = BytesMut::new();
+        encode(&calls, &mut step);
+        let first = client.submit(shard, step, kind, None).await?;
+        Ok(resubmit(&client, shard, kind, first, &mut calls, &encode).await?)
+    };
+    let replies = client.repeat_after_resharding(submit).await?;
     collect_replies(local_plans, replies).await
 }
 

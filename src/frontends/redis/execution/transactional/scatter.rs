@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use kv_core::request::{Failure, Kind};
 use kv_core::shard::Shard;
+use kv_node::cluster::view::RingView;
 use kv_node::runtime::env::Purpose;
 use kv_resp::{Protocol, Reply};
 use rand::seq::IteratorRandom;
@@ -39,7 +40,7 @@ impl Parts {
     pub fn of(call: &Call, client: &Client) -> CommandResult<Parts> {
         check_pairs(call)?;
         let mut parts = Parts::new(call, client);
-        parts.add(call, &call.words[1..], client)?;
+        parts.add(call, &call.words[1..], client, &client.node().ring.load())?;
         Ok(parts)
     }
 
@@ -55,13 +56,15 @@ impl Parts {
         Parts { calls: vec![], gatherer }
     }
 
-    fn add(&mut self, call: &Call, arguments: &[Bytes], client: &Client) -> CommandResult<()> {
+    /// All parts must be for the shards of one `view`.
+    fn add(&mut self, call: &Call, arguments: &[Bytes], client: &Client, view: &RingView) -> CommandResult<()> {
+        let specs = view.buckets.shards(&client.bucket);
         let limits = client.node().env.settings().limits(true);
         for words in arguments.chunks(call.command.key_positions[2] as usize) {
             // Bad input must not fail one part after another has written.
             limits.check_key(&client.key(words[0].clone()))?;
             words[1..].iter().try_for_each(|value| limits.check_value(value, None))?;
-            let shard = client.shard_of_key(&words[0]);
+            let shard = Shard::of_key(specs, &words[0]);
             let part = self.calls.iter().position(|part| part.shard == shard).unwrap_or(self.calls.len());
             if part == self.calls.len() {
                 let call = Call { command: call.command, words: vec![call.words[0].clone()] };
@@ -73,14 +76,13 @@ impl Parts {
         Ok(())
     }
 
-    async fn run(self, client: &Client) -> Gatherer {
+    pub(super) async fn run(self, client: &Client) -> Gatherer {
         let Parts { calls, mut gatherer } = self;
         let kind = if gatherer.command.access == Access::Read { Kind::Read } else { Kind::Write };
         let has_large_replies = gatherer.replies_per_key() || gatherer.command.gather == Some(Gather::Listing);
         let concurrency = if has_large_replies { client.concurrency() } else { calls.len() };
         let requests = stream::iter(calls).enumerate();
-        let requests =
-            requests.map(async |(part, one)| (part, run_part(client, one.shard, &one.call.words, kind).await));
+        let requests = requests.map(async |(part, one)| (part, run_part(client, &one, kind).await));
         let mut results = requests.buffer_unordered(concurrency);
         while let Some((part, result)) = results.next().await {
             gatherer.add(part, result.unwrap_or_else(Reply::from));
@@ -149,8 +151,9 @@ impl Gatherer {
 pub async fn split(client: Arc<Client>, call: Call) -> CommandResult {
     check_pairs(&call)?;
     let mut parts = Parts::new(&call, &client);
+    let view = client.node().ring.load_full();
     for arguments in call.words[1..].chunks(SMALL_WORDS_MAX) {
-        parts.add(&call, arguments, &client)?;
+        parts.add(&call, arguments, &client, &view)?;
         yield_now().await;
     }
     Ok(parts.run(&client).await.finish())
@@ -165,16 +168,19 @@ pub async fn broadcast(client: Arc<Client>, call: Call) -> CommandResult {
     };
     let view = client.node().ring.load_full();
     let specs = view.buckets.shards(&client.bucket);
-    let mut parts = Parts::new(&call, &client);
-    for shard in Shard::all(specs) {
-        if specs.get(usize::from(shard.index)).is_none_or(|spec| slots.contains(spec.slots.first)) {
-            parts.calls.push(Forwarded { shard, ..call.clone().into() });
-        }
-    }
-    if parts.calls.is_empty() {
+    let is_wanted =
+        |shard: &Shard| specs.get(usize::from(shard.index)).is_none_or(|spec| slots.contains(spec.slots.first));
+    let shards = Vec::from_iter(Shard::all(specs).filter(is_wanted));
+    if shards.is_empty() {
         return Err(Failure::Moved { epoch: view.ring.epoch }.into());
     }
-    let mut gatherer = parts.run(&client).await;
+    run_in_shards(&client, &call, shards).await
+}
+
+async fn run_in_shards(client: &Client, call: &Call, shards: impl IntoIterator<Item = Shard>) -> CommandResult {
+    let mut parts = Parts::new(call, client);
+    parts.calls.extend(shards.into_iter().map(|shard| Forwarded { shard, ..call.clone().into() }));
+    let mut gatherer = parts.run(client).await;
     if call.command.gather != Some(Gather::Sample) || gatherer.failure.is_some() {
         return Ok(gatherer.finish());
     }
@@ -195,10 +201,23 @@ fn combine(replies: BTreeMap<usize, Reply>) -> Reply {
     })
 }
 
-async fn run_part(client: &Client, shard: Shard, words: &[Bytes], kind: Kind) -> CommandResult {
+async fn run_part(client: &Client, Forwarded { call, shard, .. }: &Forwarded, kind: Kind) -> CommandResult {
     let mut step = BytesMut::new();
-    put_words(&mut step, StepKind::Command, Protocol::Resp2, words);
-    let mut encoded = client.submit(shard, step, kind, None).await?.replies.next().unwrap_or_default();
+    put_words(&mut step, StepKind::Command, Protocol::Resp2, &call.words);
+    let mut encoded = match client.submit(*shard, step, kind, None).await {
+        Err(failure) if client.is_resharded(*shard, &failure) => {
+            return run_in_children(client, call, *shard).boxed_local().await;
+        }
+        result => result?.replies.next().unwrap_or_default(),
+    };
     let reply = client.workers().compute(encoded.len(), move || decode_reply(&mut encoded)).await;
     Ok(reply.ok_or_else(unexpected_answer)?)
+}
+
+async fn run_in_children(client: &Client, call: &Call, parent: Shard) -> CommandResult {
+    if call.command.uses_all_keys() {
+        run_in_shards(client, call, client.children_of(parent).into_iter().flatten()).await
+    } else {
+        Ok(Parts::of(call, client)?.run(client).await.finish())
+    }
 }

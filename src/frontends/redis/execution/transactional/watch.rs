@@ -25,8 +25,9 @@ impl WatchedTokens {
         keys.clone().try_for_each(|key| client.limits().object.check_key(&key))?;
         let mut step = BytesMut::new();
         put_words(&mut step, StepKind::Watch, Protocol::Resp2, names);
-        let shard = common_shard(names.iter(), client)?;
-        let reply = client.submit(shard, step, Kind::Read, None).await?.replies.next().unwrap_or_default();
+        let submit =
+            async || Ok(client.submit(common_shard(names.iter(), client)?, step.clone(), Kind::Read, None).await?);
+        let reply = client.repeat_after_resharding(submit).await?.replies.next().unwrap_or_default();
         let tokens: Vec<WatchToken> = msgpack::decode(&reply).map_err(|_| unexpected_answer())?;
         for (key, token) in keys.zip(tokens) {
             let Entry::Vacant(entry) = self.0.entry(key) else { continue };
