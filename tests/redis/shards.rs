@@ -140,13 +140,13 @@ async fn the_number_of_shards_changes_while_empty_or_by_a_restore() {
     let mut redis = nodes.connect(1).await;
     redis.expect("MSET a 1 b 2; RENAME a {a}1; RENAME b c; MULTI; DEL {a}1; GET b; EXEC", "[1, nil]").await;
     assert_eq!(cli_json(&nodes, "bucket shards default")["cross_slot_transactions"], 2);
-    assert_reports(&nodes, "bucket set default shards=6", false, "keeps shards=1: it is not empty");
+    assert_reports(&nodes, "bucket set default shards=6", false, "2 of its transactions, scripts or commands used");
     assert_reports(&nodes, "bucket set default shards=257", false, "from 1 to 256");
     assert_reports(&nodes, "bucket set db1 shards=2", false, "needs transactions=true");
     redis.expect("DEL c", "1").await;
     cli(&nodes, "bucket set default shards=6");
     redis.expect("SET a 1", "OK").await;
-    assert_reports(&nodes, "bucket set default shards=1", false, "keeps shards=6");
+    assert_reports(&nodes, "bucket set default shards=1", false, "can only grow to a multiple of its 6");
     assert_reports(&nodes, "bucket set default transactions=false", false, "keeps transactions=true");
     let names = fill(&mut redis, 500).await;
 

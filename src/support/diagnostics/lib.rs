@@ -6,5 +6,6 @@ pub mod impairments;
 pub mod internal_errors;
 pub mod rebalance;
 pub mod redundancy;
+pub mod resharding;
 pub mod workload;
 pub mod zones;

@@ -5,6 +5,7 @@ use kv_admin::Tree;
 use kv_admin::buckets::{await_applied, read};
 use kv_admin::compat::read_extensions;
 use kv_cli_runtime::{CliError, Exit, Name, note};
+use kv_client::Client;
 use kv_core::bucket::{BucketSettings, Buckets, PROPERTIES, Property};
 use kv_core::compat::is_extension;
 use kv_core::database::{MISTAKEN_BUCKET, MISTAKEN_BUCKET_NOTE};
@@ -15,6 +16,7 @@ use serde_json::json;
 use crate::connection::ConnectOptions;
 use crate::options::name;
 use crate::output::Output;
+use crate::resharding::Growth;
 use crate::shards::Shards;
 use crate::table::Table;
 
@@ -134,6 +136,9 @@ const SET_HELP: &str = "\
 The update is atomic, and other properties keep their values. A bucket without its own properties starts with those of \
 the bucket `default`.
 
+A bucket with keys gets more shards by a copy, after the other properties are set. The command shows the progress, and \
+exits with 0 once the new shards serve. If it is interrupted, the copy goes on; run it again to keep watching.
+
 Examples:
   kv-cli bucket set carts r=one w=all
   kv-cli bucket set accounts pr=quorum pw=quorum sloppy=false
@@ -153,6 +158,9 @@ pub struct Set {
     /// Properties to set
     #[arg(value_name = "PROPERTY=VALUE", required = true, value_parser = assignment)]
     properties: Vec<(String, String)>,
+    /// Add shards although transactions over several hash slots will then fail
+    #[arg(long)]
+    force: bool,
 }
 
 impl Set {
@@ -167,7 +175,8 @@ impl Set {
         // The properties of the first release only set the defaults of requests.
         let sets_mode =
             self.properties.iter().any(|(name, _)| Property::named(name).is_ok_and(|known| known.since > 1));
-        let set = TreeRequest::SetBucket { bucket: name.clone(), properties: self.properties };
+        let properties = reshard(&client, &name, self.properties, self.force, output).await?;
+        let set = TreeRequest::SetBucket { bucket: name.clone(), properties };
         let TreeAnswer::BucketSet { epoch, replication, bucket } = client.tree(set).await? else {
             return Err(CliError::unexpected_response());
         };
@@ -180,6 +189,29 @@ impl Set {
         print(&self.name, true, &all, replication, epoch, output);
         Ok(Exit::Done)
     }
+}
+
+/// Copies a bucket with keys to the new number of shards, if the properties have one. Returns what is left to set.
+async fn reshard(
+    client: &Client,
+    bucket: &str,
+    properties: Vec<(String, String)>,
+    is_forced: bool,
+    output: &mut Output,
+) -> Result<Vec<(String, String)>, CliError> {
+    let (shards, others): (Vec<_>, Vec<_>) = properties.iter().cloned().partition(|(name, _)| name == "shards");
+    let becomes_ordinary = others.iter().any(|(name, value)| name == "transactions" && value == "false");
+    let count = shards.last().and_then(|(_, value)| value.parse().ok()).filter(|_| !becomes_ordinary);
+    let Some(count) = count else { return Ok(properties) };
+    let Some(growth) = Growth::find(client, bucket, count, is_forced).await? else { return Ok(properties) };
+    let running = growth.check().await?;
+    if !others.is_empty() {
+        client.tree(TreeRequest::SetBucket { bucket: bucket.into(), properties: others }).await?;
+    }
+    let began = if let Some(began) = running { began } else { growth.start(output).await? };
+    growth.watch(began).await?;
+    // Setting the present number changes nothing, and returns all properties.
+    Ok(shards)
 }
 
 /// Corrects a likely mistake in the name of a bucket.

@@ -42,6 +42,7 @@ mod read_first;
 mod rebalance;
 mod recovery;
 mod repair;
+mod resharding;
 mod restore;
 mod ring;
 mod shards;

@@ -9,11 +9,13 @@ use kv_diagnostics::groups::{advise, name_shards, outliers};
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::group::{CROSS_SLOT_COUNTER, GroupReport, ShardMove, ShardReport};
 use kv_wire::report::{Inspect, Inspection};
+use kv_wire::resharding::ReshardCommand;
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
 use crate::options::name;
 use crate::output::Output;
+use crate::resharding;
 use crate::table::{Table, bytes, list};
 
 const MOVES_SHOWN_MAX: usize = 32;
@@ -25,7 +27,8 @@ For a bucket with one shard, it also counts the transactions that several shards
 
 Examples:
   kv-cli bucket shards db1
-  kv-cli bucket shards db1 --json";
+  kv-cli bucket shards db1 --json
+  kv-cli bucket shards db1 --cancel";
 
 /// Show the slots, leader, size and load of a transactional bucket's shards
 #[derive(Args, Debug)]
@@ -34,25 +37,38 @@ pub struct Shards {
     /// Bucket name
     #[arg(value_parser = name())]
     name: Name,
+    /// Stop the bucket's resharding, and delete the new shards
+    #[arg(long)]
+    cancel: bool,
 }
 
 impl Shards {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let client = connection.connect(None).await?;
+        if self.cancel {
+            resharding::send(&client, self.name.as_text().unwrap_or_default(), ReshardCommand::Cancel).await?;
+        }
         let mut shards = reports(&client).await?;
         shards.retain(|shard| Some(shard.group.bucket.as_str()) == self.name.as_text());
         let Some(total) = GroupReport::totals(&shards).pop() else {
             return Err(CliError::Usage(format!("bucket {} is not transactional, so it has no shards", self.name)));
         };
         let (cross_slot, are_all_up) = count_cross_slot(&client, &total.bucket).await?;
+        // A node of release 0.1.6 has no such report.
+        let mut running = resharding::reports(&client).await.unwrap_or_default();
+        running.retain(|report| report.bucket == total.bucket);
         if output.is_json() {
-            output.json(&json!({ "bucket": total.bucket, "shards": shards, "cross_slot_transactions": cross_slot }));
+            output.json(&json!({
+                "bucket": total.bucket, "shards": shards, "cross_slot_transactions": cross_slot,
+                "resharding": running.first(),
+            }));
             return Ok(Exit::Done);
         }
         output.table(&table(&shards));
         for advice in advise(&total, &shards, are_all_up, "").into_iter().chain(outliers(&shards, "")) {
             output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
         }
+        resharding::print(&running, &[], &[], &connection.as_arguments(None), output);
         if shards.len() == 1 {
             output.paragraph().line(format_args!(
                 "Since the running nodes started, {} used several hash slots, which needs a bucket with one shard.",

@@ -20,7 +20,7 @@ use crate::connection::ConnectOptions;
 use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
-use crate::{groups, impairments, indexes, internal_errors, recovery, shards, storage, zones};
+use crate::{groups, impairments, indexes, internal_errors, recovery, resharding, shards, storage, zones};
 
 const AFTER_HELP: &str = "\
 STATE is as seen from this client, which reaches a node at its ADDRESS or else through the node that answered first. \
@@ -86,6 +86,8 @@ impl Status {
         let age_s = |last: LastBackup| now_ms().saturating_sub(last.taken_ms) / 1000;
         // A node of release 0.1.4 has no such report.
         let shards = if groups.is_empty() { vec![] } else { shards::reports(&client).await.unwrap_or_default() };
+        let reshardings =
+            if groups.is_empty() { vec![] } else { resharding::reports(&client).await.unwrap_or_default() };
         let single_points = single_points(&ring, service.as_ref(), &groups, &shards, &up);
         let without_majority = without_majority(&ring.ring, &reports);
         if output.is_json() {
@@ -98,7 +100,7 @@ impl Status {
                 "impaired_nodes": impaired, "shards": shards, "recovery": problems, "indexes": indexes,
                 "non_atomic_transactions": groups::non_atomic(&stats), "internal_errors": internal_errors::find(&stats),
                 "last_backup": backup.flatten().map(|last| json!({ "taken_ms": last.taken_ms, "age_s": age_s(last) })),
-                "archives": archives,
+                "archives": archives, "reshardings": reshardings,
             }));
             return Ok(Exit::Done);
         }
@@ -140,6 +142,7 @@ impl Status {
         storage::print(&storage, output);
         zones::print(&zones, output);
         groups::print(&groups, &shards, up.len() == reports.len(), output);
+        resharding::print(&reshardings, &shards, &stats, &connection.as_arguments(None), output);
         indexes::print(&indexes.unwrap_or_default(), output);
         impairments::print(&impaired, &links, &connection.as_arguments(None), output);
         if problems.is_none() {

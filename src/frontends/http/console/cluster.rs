@@ -89,6 +89,7 @@ pub async fn nodes(backend: web::Data<Backend>, Authenticated(caller): Authentic
             transactional_buckets.iter().filter_map(|group| problems::of_group(group, &shards, are_all_up, &options)),
         )
         .chain(problems::of_shards(&shards, &options))
+        .chain(problems::of_resharding(&node, &shards, &options).await)
         .chain(problems::of_redundancy(&node, &nodes, &transactional_buckets, &shards, &options).await)
         .chain(problems::of_non_atomic_transactions(&node, &options))
         .chain(problems::of_internal_errors(&node))

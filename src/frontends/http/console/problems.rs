@@ -5,6 +5,7 @@ use kv_core::recovery::Step;
 use kv_diagnostics::advice::format::{count, expiry, quoted};
 use kv_diagnostics::advice::{Advice, advise, steps};
 use kv_diagnostics::redundancy::single_points;
+use kv_diagnostics::resharding;
 use kv_diagnostics::{groups, impairments, internal_errors};
 use kv_node::NodeHandle;
 use kv_wire::group::{GroupReport, ShardReport};
@@ -98,6 +99,15 @@ pub fn of_impairments(node: &NodeHandle, options: &str) -> impl Iterator<Item = 
 pub fn of_shards(shards: &[ShardReport], options: &str) -> Vec<Problem> {
     let notice = |advice| Problem::from_advice(Severity::Notice, advice);
     ShardReport::by_bucket(shards).flat_map(|shards| groups::outliers(shards, options)).map(notice).collect()
+}
+
+pub async fn of_resharding(node: &NodeHandle, shards: &[ShardReport], options: &str) -> Vec<Problem> {
+    let running = node.reshard_reports().await;
+    let may_grow = ShardReport::by_bucket(shards).any(|shards| resharding::growth_cause(shards).is_some());
+    let stats = if may_grow { node.cluster_stats().await } else { vec![] };
+    let advice = running.iter().map(|report| resharding::advise(report, options));
+    let advice = advice.chain(resharding::suggest(shards, &running, &stats, options));
+    advice.map(|advice| Problem::from_advice(Severity::Notice, advice)).collect()
 }
 
 pub fn of_group(group: &GroupReport, shards: &[ShardReport], are_all_up: bool, options: &str) -> Option<Problem> {

@@ -1,0 +1,130 @@
+//! How `kv-cli` and the web console describe a resharding, and when they suggest one.
+
+use kv_core::shard::SHARDS_MAX;
+use kv_wire::group::{CROSS_SLOT_COUNTER, ShardReport};
+use kv_wire::report::StatsReport;
+use kv_wire::resharding::{ReshardPhase, ReshardReport};
+
+use crate::advice::Advice;
+
+/// A larger shard takes long to rebuild, and balances badly.
+const SHARD_BYTES_MAX: u64 = 50 << 30;
+/// About what one core of a leader serves without pipelining.
+const SHARD_COMMANDS_PER_S_MAX: u64 = 50_000;
+
+/// Such as `copying, 40% of the keys`.
+pub fn describe_phase(report: &ReshardReport) -> String {
+    let mut text = match report.phase {
+        ReshardPhase::Copying => match (100 * report.copied_keys).checked_div(report.total_keys) {
+            Some(percent) => format!("copying, {percent}% of the keys"),
+            None => "copying".into(),
+        },
+        ReshardPhase::Following => "following the latest writes".into(),
+        ReshardPhase::Sealed => "swapping, while requests wait".into(),
+        ReshardPhase::Retiring => "swapped, retiring the former shards".into(),
+        ReshardPhase::TurnedBack => return format!("turned back: {}", report.detail.as_deref().unwrap_or_default()),
+    };
+    if report.is_throttled {
+        text += ", with writes slowed down";
+    }
+    if let Some(obstacle) = &report.detail {
+        text += &format!("; waiting for {obstacle}");
+    }
+    text
+}
+
+/// `cluster` holds the connection options to repeat in suggested commands.
+pub fn advise(report: &ReshardReport, cluster: &str) -> Advice {
+    let bucket = report.bucket.escape_debug();
+    let shards = report.shards;
+    let (detail, command) = match report.phase {
+        ReshardPhase::TurnedBack => (
+            "The bucket has kept its shards and its keys. To try again:",
+            Some(format!("set {bucket} shards={shards}")),
+        ),
+        ReshardPhase::Retiring => ("Their disk space is freed afterwards.", None),
+        _ => ("It goes on by itself. To stop it:", Some(format!("shards {bucket} --cancel"))),
+    };
+    Advice {
+        summary: format!("Resharding of bucket {bucket} to {shards} shards: {}.", describe_phase(report)),
+        details: vec![detail.into()],
+        commands: command.map(|command| format!("kv-cli{cluster} bucket {command}")).into_iter().collect(),
+    }
+}
+
+/// Why one bucket's shards call for more. The median decides, because one large or busy hash tag cannot be divided.
+pub fn growth_cause(shards: &[ShardReport]) -> Option<String> {
+    let median = |measure: fn(&ShardReport) -> u64| {
+        let mut values = Vec::from_iter(shards.iter().map(measure));
+        values.sort_unstable();
+        values[(values.len() - 1) / 2]
+    };
+    if shards.is_empty() || 2 * shards.len() > SHARDS_MAX.into() {
+        None
+    } else if median(|shard| shard.group.bytes) > SHARD_BYTES_MAX {
+        Some(format!("more than {} GiB", SHARD_BYTES_MAX >> 30))
+    } else {
+        let is_busy = median(|shard| shard.commands_per_s) > SHARD_COMMANDS_PER_S_MAX;
+        is_busy.then(|| format!("more than {SHARD_COMMANDS_PER_S_MAX} commands per second"))
+    }
+}
+
+/// `stats` are those of all nodes.
+pub fn suggest(all: &[ShardReport], running: &[ReshardReport], stats: &[StatsReport], cluster: &str) -> Vec<Advice> {
+    let suggest = |shards: &[ShardReport]| {
+        let cause = growth_cause(shards)?;
+        let name = &shards[0].group.bucket;
+        let counter = format!("{CROSS_SLOT_COUNTER}{name}");
+        let spans_slots =
+            stats.iter().flat_map(|node| &node.counters).any(|(own, count)| *own == counter && *count > 0);
+        if spans_slots || running.iter().any(|report| report.bucket == *name) {
+            return None;
+        }
+        // One for each node spreads the leaders.
+        let count = stats.len().max(shards.len() + 1).next_multiple_of(shards.len());
+        let count = if count > SHARDS_MAX.into() { 2 * shards.len() } else { count };
+        let bucket = name.escape_debug();
+        Some(Advice {
+            summary: format!("Transactional bucket {bucket} has {cause} per shard."),
+            details: vec![
+                "A shard uses one disk and one core. None of the bucket's transactions has spanned hash slots \
+                           since the nodes started, so it can get more shards while it serves."
+                    .into(),
+            ],
+            commands: vec![format!("kv-cli{cluster} bucket set {bucket} shards={count}")],
+        })
+    };
+    ShardReport::by_bucket(all).filter_map(suggest).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_core::shard::SlotRange;
+    use kv_wire::group::GroupReport;
+
+    use super::*;
+
+    fn commands(sizes_gib: &[u64], cross_slot: u64) -> Vec<String> {
+        let shard = |gib: &u64| ShardReport {
+            shard: 0,
+            slots: SlotRange::ALL,
+            nodes: vec![],
+            is_moving: false,
+            commands_per_s: 0,
+            group: GroupReport { bucket: "db1".into(), bytes: gib << 30, ..GroupReport::default() },
+        };
+        let node =
+            StatsReport { counters: vec![(format!("{CROSS_SLOT_COUNTER}db1"), cross_slot)], ..Default::default() };
+        let advice = suggest(&Vec::from_iter(sizes_gib.iter().map(shard)), &[], &vec![node; 3], "");
+        advice.into_iter().flat_map(|advice| advice.commands).collect()
+    }
+
+    #[test]
+    fn more_shards_are_suggested_only_if_they_help_and_break_no_transaction() {
+        assert_eq!(commands(&[60], 0), ["kv-cli bucket set db1 shards=3"]);
+        assert_eq!(commands(&[60, 70, 80], 0), ["kv-cli bucket set db1 shards=6"]);
+        for (sizes, cross_slot) in [(&[60][..], 1), (&[40], 0), (&[1, 500], 0)] {
+            assert_eq!(commands(sizes, cross_slot), [""; 0]);
+        }
+    }
+}
