@@ -95,7 +95,9 @@ def measure(programs: Path, nodes: int, seconds: int, has_archiver: bool) -> dic
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         native, resp = write_config(directory, nodes)
-        commands = [[str(programs / "kv-server"), str(directory / f"{index}.toml")] for index in range(nodes)]
+        commands = [
+            [str(programs / "kv-server"), "--config", str(directory / f"{index}.toml")] for index in range(nodes)
+        ]
         servers = [stack.enter_context(running(command)) for command in commands]
         cli = [str(programs / "kv-cli"), "--servers", f"127.0.0.1:{native[0]}"]
         while subprocess.run([*cli, "write", "probe", "1"], capture_output=True, check=False).returncode != 0:

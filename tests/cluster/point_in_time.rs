@@ -356,3 +356,23 @@ async fn a_restart_keeps_the_log_and_a_longer_outage_leaves_a_gap_that_is_pruned
     assert_eq!((window(&nodes).len(), files(&nodes, "chain").len()), (1, 1));
     assert_contains(&cli(&nodes, "restore shop --at latest --check"), &["verified: 100 keys"]);
 }
+
+#[tokio::test]
+async fn the_archive_continues_across_a_resharding() {
+    let nodes = Nodes::start_single_transactional().await;
+    let mut redis = nodes.connect(1).await;
+    let archiver = Archiver::start(&nodes, "").await;
+    redis.expect("MSET a 1 b 1", "OK").await;
+    let before = moment().await;
+    redis.expect("MSET a 2 b 2", "OK").await;
+    cli(&nodes, "bucket set default shards=3");
+    await_archived(&nodes).await;
+    redis.expect("MSET a 3 b 3", "OK").await;
+    let after = moment().await;
+    redis.expect("MSET a 4 b 4", "OK").await;
+    archiver.stop().await;
+    for (database, time, values) in [(1, before, "[1, 1]"), (2, after, "[3, 3]")] {
+        cli(&nodes, &format!("restore shop --at {time} --bucket default --into db{database}"));
+        nodes.connect_to(1, database).await.expect("MGET a b", values).await;
+    }
+}

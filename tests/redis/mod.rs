@@ -84,6 +84,7 @@ mod redirects;
 mod regions;
 mod repair;
 mod replication;
+mod resharding;
 mod scripting;
 mod search;
 mod shard_faults;

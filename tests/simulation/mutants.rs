@@ -79,8 +79,10 @@ const SHARED_PAGES: &[Mutant] = &[Mutant::KeepChangesOfFailedStep, Mutant::SkipD
 
 const ARCHIVE: &[Mutant] = &[Mutant::HideArchiveGap, Mutant::ArchiveUncommittedBatch];
 
+const RESHARDING: &[Mutant] = &[Mutant::SkipReshardTail, Mutant::RetryInChild, Mutant::SwapWithoutCheck];
+
 fn is_explored(mutant: &Mutant) -> bool {
-    [EXPLORED, LASTING, CLUSTER_CLIENTS, DATABASES, LARGE_VALUES, INDEXES, SHARED_PAGES, ARCHIVE]
+    [EXPLORED, LASTING, CLUSTER_CLIENTS, DATABASES, LARGE_VALUES, INDEXES, SHARED_PAGES, ARCHIVE, RESHARDING]
         .concat()
         .contains(mutant)
 }
@@ -194,8 +196,11 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::LimitEachDatabase, &[0]),
     (Mutant::KeepChangesOfFailedStep, &[0]),
     (Mutant::SkipDirectWrite, &[0]),
-    (Mutant::HideArchiveGap, &[0]),
+    (Mutant::HideArchiveGap, &[1]),
     (Mutant::ArchiveUncommittedBatch, &[0]),
+    (Mutant::SkipReshardTail, &[1]),
+    (Mutant::RetryInChild, &[0]),
+    (Mutant::SwapWithoutCheck, &[0]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.
@@ -209,6 +214,15 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         _ if INDEXES.contains(&mutant) => Plan::explore(20 * seed + 10_004),
         Mutant::KeepChangesOfFailedStep => Plan::explore(20 * seed + 10_000),
         Mutant::SkipDirectWrite => Plan::explore(40 * seed + 10_013),
+        Mutant::RetryInChild => {
+            let mut plan = Plan::resharding(4 * seed + 1);
+            plan.set_faults(&[Kind::Kill, Kind::Hold]);
+            plan.temper.pause_max = Duration::from_millis(400);
+            plan.temper.fault_max = Duration::from_millis(300);
+            plan.habits.pause_max = Duration::from_millis(20);
+            plan
+        }
+        _ if RESHARDING.contains(&mutant) => Plan::resharding(seed),
         _ if ARCHIVE.contains(&mutant) => {
             let mut plan = Plan { has_lasting_faults: false, ..Plan::explore(20 * seed + 8) }.with_archive();
             plan.set_faults(&[Kind::BucketLeader(LeaderFault::Isolate)]);
@@ -615,6 +629,11 @@ fn exploration_catches_the_mutants_of_shared_pages() {
 #[test]
 fn exploration_catches_the_mutants_of_archives() {
     check_all(|mutant| ARCHIVE.contains(mutant));
+}
+
+#[test]
+fn exploration_catches_the_mutants_of_resharding() {
+    check_all(|mutant| RESHARDING.contains(mutant));
 }
 
 #[test]

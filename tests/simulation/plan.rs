@@ -82,6 +82,7 @@ pub struct Plan {
     pub has_indexes: bool,
     pub has_shared_pages: bool,
     pub has_archive: bool,
+    pub has_resharding: bool,
 }
 
 impl Plan {
@@ -163,6 +164,7 @@ impl Plan {
             has_indexes: false,
             has_shared_pages: false,
             has_archive: false,
+            has_resharding: false,
         }
     }
 

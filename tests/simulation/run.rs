@@ -21,6 +21,7 @@ use crate::cluster::{COPY, LWW, SimCluster};
 use crate::explore::archive::Archive;
 use crate::explore::census::Census;
 use crate::explore::recovery::Recovery;
+use crate::explore::resharding::Resharder;
 use crate::explore::{cluster_clients, databases, durability, indexes, large_values, lasting, shared_pages};
 use crate::judge::{judge, wait_until_whole};
 use crate::machine::Machine;
@@ -101,6 +102,7 @@ struct Stage {
     transactions: Option<Rc<transaction_workload::Workload>>,
     durability: Option<durability::Workload>,
     archive: Option<Archive>,
+    resharder: Option<Resharder>,
     census: Rc<Census>,
     recovery: Recovery,
 }
@@ -174,6 +176,7 @@ pub fn run(plan: Plan) -> Report {
         transactions: transaction_workload::Workload::new(&plan, recorder.clone()),
         durability: durability::Workload::new(&cluster),
         archive: plan.has_archive.then(|| Archive::new(plan.seed, plan.is_destructive(), recorder.clone())),
+        resharder: plan.has_resharding.then(|| Resharder::new(&plan, recorder.clone())),
         census: cluster.census.clone(),
         recovery: Recovery::new(&cluster),
     });
@@ -185,6 +188,17 @@ pub fn run(plan: Plan) -> Report {
         });
     }
     stage.add_host(&mut sim, "operator", operating);
+    if plan.has_resharding {
+        stage.add_host(&mut sim, "resharder", async |stage| {
+            let client = timeout(stage.plan.duration(), connect(&stage.servers, stage.plan.seed.rotate_left(40))).await;
+            let Some((client, resharder)) = client.ok().zip(stage.resharder.as_ref()) else { return };
+            tokio::select! {
+                biased;
+                _ = stage.reached(Phase::Settling) => {}
+                () = resharder.run(&client) => {}
+            }
+        });
+    }
     if plan.has_archive {
         stage.add_host(&mut sim, "archiver", async |stage| {
             let client = connect(&stage.servers, stage.plan.seed.rotate_left(32)).await;
@@ -397,6 +411,11 @@ async fn judging(stage: Rc<Stage>, machines: Vec<Arc<Machine>>) -> turmoil::Resu
     Ok(())
 }
 
+async fn finish_resharding(stage: &Stage) -> Result<(), String> {
+    let Some(resharder) = &stage.resharder else { return Ok(()) };
+    resharder.finish(&connect(&stage.servers, stage.plan.seed.rotate_left(48)).await).await
+}
+
 async fn judge_workloads(stage: &Stage) -> turmoil::Result {
     let Stage { plan, servers, recorder, desk, .. } = stage;
     let client = connect(servers, plan.seed).await;
@@ -412,6 +431,9 @@ async fn judge_workloads(stage: &Stage) -> turmoil::Result {
     stage.reached(Phase::Settling).await?;
     if let Some(durability) = &stage.durability {
         let mut verdict = stage.recovery.run(desk, durability).await;
+        if verdict.is_ok() {
+            verdict = finish_resharding(stage).await;
+        }
         if plan.has_indexes && verdict.is_ok() {
             verdict = indexes::finish(plan, recorder).await;
         }
@@ -436,6 +458,9 @@ async fn judge_workloads(stage: &Stage) -> turmoil::Result {
         sleep(Duration::from_millis(100)).await;
     }
     let mut verdict = judge(client.clone(), live, recorder, plan).await;
+    if verdict.is_ok() {
+        verdict = finish_resharding(stage).await;
+    }
     if let Some(redis) = stage.redis.as_ref().filter(|_| verdict.is_ok()) {
         for node in live() {
             verdict = verdict.and(redis.read_all(node.0).await);

@@ -164,6 +164,10 @@ impl Archive {
             if index.window().latest() >= Some(now_ms) {
                 break index;
             } else if Instant::now() > deadline {
+                // The only replica of a shard stays damaged until an operator rescues it, and cannot give a base.
+                if self.is_destructive && self.last_line.borrow().contains("has no healthy replica") {
+                    break index;
+                }
                 return Err(format!("the archive does not reach the present: {}", self.last_line.borrow()));
             }
             sleep(Duration::from_millis(500)).await;

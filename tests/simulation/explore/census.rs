@@ -136,6 +136,8 @@ impl Census {
         lost.retain(|write, _| !left.writes.contains_key(write));
         let writes = lost.keys().copied().collect();
         lost.retain(|write, group| match group {
+            // A snapshot can be from before the group that a resharding has created.
+            Some(_) if self.plan.has_resharding && self.has_rolled_back.get() => false,
             Some(group) => !left.groups.contains(group),
             None => !self.may_have_primary(&self.keys.borrow()[write], &left.stores),
         });

@@ -19,6 +19,8 @@ use crate::redis_clients::{FINAL_READ_ATTEMPTS, RETRY_PAUSE, connect};
 
 pub const DAMAGED_REPLICAS: &str = "replicas: found damage";
 const DATABASE: u32 = 9;
+/// Lets the bucket have shards.
+pub(super) const HASH_TAG: &str = "{v}";
 const LISTS: usize = 8;
 const STEPS_PER_ROUND: usize = 4;
 const TIMEOUT: Duration = Duration::from_millis(700);
@@ -78,7 +80,9 @@ impl Model {
 }
 
 pub(super) fn eval(command: &str, script: &str) -> String {
-    let call = format!("local function call(name, key, ...) return redis.call(name, '{KEY_PREFIX}-' .. key, ...) end");
+    let call = format!(
+        "local function call(name, key, ...) return redis.call(name, '{KEY_PREFIX}{HASH_TAG}' .. key, ...) end"
+    );
     format!("{command} \"{call} {script}\" 0")
 }
 

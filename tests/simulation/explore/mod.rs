@@ -10,7 +10,8 @@
 //!
 //! One run in 40 has [`cluster_clients`] in place of the other Redis workloads, and another has [`databases`]. One in
 //! ten adds [`large_values`], another [`indexes`] and [`panics`], and a third [`shared_pages`]. A quarter of those kill
-//! a single node that does not fsync. Two runs in seven also have an [`archive`].
+//! a single node that does not fsync. Two runs in seven also have an [`archive`], and three in eleven a
+//! [`resharding`].
 //!
 //! [`search`] runs fresh seeds in parallel. Any change to the nodes or the plans changes what a seed does in detail.
 
@@ -25,6 +26,7 @@ pub mod lasting;
 mod panics;
 mod plans;
 pub mod recovery;
+pub mod resharding;
 mod search;
 pub mod shared_pages;
 mod vectors;

@@ -22,6 +22,7 @@ use crate::transaction_workload::Clients;
 use crate::workload::Character;
 use crate::zones::{Health, Zones};
 use crate::{collection_workload, merge_workload, redis_workload, transaction_workload};
+use kv_test_support::numbers::number;
 
 /// With [`Kind::ALL`], the faults that destroy no durable data.
 const TRANSIENT_FAULTS: [Kind; 20] = [
@@ -64,11 +65,26 @@ impl Plan {
     /// Three of four seeds are destructive. The others take longer, so both kinds get a similar share of the time.
     pub fn explore(seed: u64) -> Plan {
         let plan = Plan::explore_cluster(seed);
-        if seed >= RECORDED_SEEDS && matches!(seed % 7, 2 | 5) { plan.with_archive() } else { plan }
+        if seed < RECORDED_SEEDS {
+            return plan;
+        }
+        let plan = if matches!(seed % 7, 2 | 5) { plan.with_archive() } else { plan };
+        if matches!(seed % 11, 1 | 4 | 7) || number("KV_SIM_RESHARD").is_some() { plan.with_resharding() } else { plan }
     }
 
-    pub fn with_archive(mut self) -> Plan {
-        self.has_archive = true;
+    pub fn with_archive(self) -> Plan {
+        Plan { has_archive: true, ..self }.with_transactional_bucket()
+    }
+
+    fn with_resharding(mut self) -> Plan {
+        self.has_resharding = true;
+        if let Some(workload) = &mut self.transactions {
+            workload.shards = workload.shards.or(Some(1));
+        }
+        self.with_transactional_bucket()
+    }
+
+    fn with_transactional_bucket(mut self) -> Plan {
         let buckets = &mut self.exploration.as_mut().expect("the plan explores").buckets;
         if buckets.values().all(|bucket| !bucket.transactions) {
             buckets.insert("transactional".into(), BucketSettings { transactions: true, ..BucketSettings::default() });
@@ -387,6 +403,7 @@ pub fn describe(plan: &Plan) -> String {
         ("indexes", plan.has_indexes),
         ("shared pages", plan.has_shared_pages),
         ("archive", plan.has_archive),
+        ("resharding", plan.has_resharding),
         ("zones", plan.zones.is_some()),
         ("reaping", plan.grace_ms.is_some()),
         ("automatic removal", plan.auto_remove_ms.is_some()),

@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use super::durability::KEY_PREFIX;
-use super::large_values::{check_no_damage, eval, read_each_replica, send, send_all};
+use super::large_values::{HASH_TAG, check_no_damage, eval, read_each_replica, send, send_all};
 use super::panics;
 use crate::plan::Plan;
 use crate::recorder::Recorder;
@@ -94,8 +94,8 @@ fn interruption(rng: &mut StdRng) -> Option<String> {
         2 => "call('expire', 'zset', 100000) call('persist', 'hash')",
         3 => "call('expire', 'hash', 100000) call('persist', 'zset')",
         4 => &format!(
-            "if call('exists', 'list') == 1 then call('rename', 'list', '{KEY_PREFIX}-moved') \
-             call('rename', 'moved', '{KEY_PREFIX}-list') end"
+            "if call('exists', 'list') == 1 then call('rename', 'list', '{KEY_PREFIX}{HASH_TAG}moved') \
+             call('rename', 'moved', '{KEY_PREFIX}{HASH_TAG}list') end"
         ),
         5 => "redis.call('keys', '*')",
         _ => return None,

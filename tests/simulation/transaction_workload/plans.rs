@@ -74,6 +74,13 @@ impl Plan {
         plan
     }
 
+    /// One shard grows while its leaders change.
+    pub fn resharding(seed: u64) -> Plan {
+        let mut plan = Plan { has_resharding: true, ..Plan::shards(seed) };
+        plan.transactions = plan.transactions.map(|settings| Settings { shards: Some(1), ..settings });
+        plan
+    }
+
     /// The nodes detect a failure, and start without a dead peer, well within a lease.
     fn quick_elections(seed: u64) -> Plan {
         use LeaderFault::{DropOutgoing, Handover, Isolate, Pause, PowerLossAndRebootFollower, SlowLinksThenPowerLoss};
