@@ -50,6 +50,8 @@ pub struct Archiver {
     /// The latest reading of the nodes' clocks.
     now_ms: Cell<u64>,
     shards_changed: Notify,
+    /// The place has lost the head, and so perhaps other files.
+    listing_due: Notify,
     /// The window as the stored files have it.
     window: watch::Sender<Option<ArchiveWindow>>,
 }
@@ -97,6 +99,7 @@ impl Archiver {
             current: RefCell::default(),
             now_ms: now_ms.into(),
             shards_changed: Notify::new(),
+            listing_due: Notify::new(),
             window: watch::Sender::new(None),
         };
         archiver.update_catalog().await?;
@@ -273,6 +276,12 @@ impl Archiver {
             index.heads = [(String::new(), head.clone())].into();
             (head, index.window())
         };
+        let previous = self.heads.borrow().last().cloned();
+        if let Some(previous) = previous
+            && session.root.place.read(&previous, None).await?.is_none()
+        {
+            self.listing_due.notify_one();
+        }
         let name = session.root.write_json(HEAD, &[catalog.end_ms], head).await?;
         if let Some(period) = window.periods().last() {
             let new = ArchiveWindow { from_ms: Some(period.start), until_ms: period.end - 1 };
@@ -306,7 +315,7 @@ impl Archiver {
     async fn run_listings<T>(&self) -> T {
         let mut failures = FailureLog::new("list the archive".into());
         loop {
-            sleep(LISTING_INTERVAL).await;
+            _ = timeout(LISTING_INTERVAL, self.listing_due.notified()).await;
             failures.record(&self.session, self.compare_listing().await);
         }
     }

@@ -1,7 +1,7 @@
 //! Finds the last `FLUSHDB` or `FLUSHALL` that has deleted keys.
 //!
-//! Each shard runs its part of the command at a time of its own, and nothing in the logs connects the parts. Those of
-//! one bucket are matched by the number of flushes before them, and those of different buckets by their time.
+//! Each shard runs its part of the command at a time of its own, and nothing in the logs connects the parts. They are
+//! matched by their time, and within a bucket also by the number of flushes before them.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,9 @@ use crate::replay::Damaged;
 
 /// How long the command may take in a bucket, for example during a failover and with a retry.
 const SHARDS_APART_MS_MAX: u64 = 300_000;
-/// The flushes of two buckets that are closer than this count as one `FLUSHALL`.
-const BUCKETS_APART_MS_MAX: u64 = 5_000;
+/// How far apart two consecutive parts of one command usually are at most. After a longer pause, the earlier buckets
+/// count as another command, because an operator can still undo that one, but not take a restore back.
+const PARTS_APART_MS_MAX: u64 = 500;
 
 #[derive(Clone, Copy)]
 pub struct ShardFlush<'a> {
@@ -62,12 +63,23 @@ impl<'a> Flushes<'a> {
 
     /// The buckets that the command has emptied, each with its last part that had keys.
     pub fn buckets(&self) -> BTreeMap<&'a str, Flush> {
-        let is_near =
-            |flush: &Flush| flush.had_keys && flush.time_ms.abs_diff(self.last.time_ms) <= BUCKETS_APART_MS_MAX;
-        let mut near = Vec::from_iter(self.found.iter().filter(|found| is_near(&found.flush)));
-        // A flush after the requested time counts only in a bucket that has no other.
-        near.sort_by_key(|found| (order(found.flush) <= order(self.last), order(found.flush)));
-        near.into_iter().map(|found| (found.chain.manifest.shard.bucket.as_str(), found.flush)).collect()
+        let mut earlier = Vec::from_iter(self.found.iter().filter(|found| order(found.flush) <= order(self.last)));
+        earlier.sort_by_key(|found| order(found.flush));
+        let mut buckets = BTreeMap::new();
+        let mut by_group = BTreeMap::new();
+        let mut next_ms = self.last.time_ms;
+        for ShardFlush { chain, flush } in earlier.into_iter().rev() {
+            // Two chains of a shard can have the same flush.
+            let is_other_command = by_group.entry(chain.manifest.start.group).or_insert(*flush) != flush;
+            if is_other_command || flush.time_ms + PARTS_APART_MS_MAX < next_ms {
+                break;
+            }
+            next_ms = flush.time_ms;
+            if flush.had_keys {
+                buckets.entry(chain.manifest.shard.bucket.as_str()).or_insert(*flush);
+            }
+        }
+        buckets
     }
 
     /// The part of the bucket's flush in the shard of `chain`.
@@ -78,7 +90,12 @@ impl<'a> Flushes<'a> {
         };
         let near =
             self.found.iter().filter(|found| is_same_group(found.chain) && distance_ms(found) <= SHARDS_APART_MS_MAX);
-        near.min_by_key(|found| (found.flush.namespace != of_bucket.namespace, distance_ms(found))).copied()
+        // The numbers differ between shards after a flush that reached only some of them.
+        let rank = |found: &&ShardFlush| {
+            let distance_ms = distance_ms(found);
+            (distance_ms > PARTS_APART_MS_MAX, found.flush.namespace != of_bucket.namespace, distance_ms)
+        };
+        near.min_by_key(rank).copied()
     }
 
     /// Whether the archive may have a flush with keys before this time.

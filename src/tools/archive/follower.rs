@@ -41,6 +41,10 @@ pub async fn follow(session: &Session, shard: &ShardName) {
     if let Some(mut writer) = follower.current {
         // After a resharding, the former shard still has its last batches for a moment.
         while writer.step().await.is_ok_and(|has_more| has_more) {}
+        session.log(format!(
+            "warning: the archive of {shard} ends at {}, because the bucket's shards have changed",
+            format_ms(writer.chain.end_ms.saturating_sub(1))
+        ));
         writer.close().await;
     }
 }

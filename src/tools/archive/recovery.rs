@@ -17,6 +17,7 @@ use kv_backup::staging::Staging;
 use kv_backup::stored::StoredBackup;
 use kv_cli_runtime::page_file::describe_temporary_error;
 use kv_cli_runtime::{CliError, Interrupt, Progress, note, now_ms};
+use kv_core::database::database_of;
 use kv_node::groups::BackupSource;
 use kv_storage::Engine;
 use kv_storage::fjall::{FjallEngine, Settings};
@@ -159,7 +160,7 @@ impl Recovery<'_> {
             && index.catalogs.values().flat_map(|catalog| catalog.transactional_buckets()).all(|name| name != bucket)
         {
             return Err(self.place.error(format!(
-                "the archive does not have bucket {bucket}, which was not transactional. Without --at and \
+                "the archive does not have bucket {bucket}, which was absent or not transactional. Without --at and \
                  --before-flush, the newest backup is read; `kv-cli backups` lists the others"
             )));
         }
@@ -172,7 +173,9 @@ impl Recovery<'_> {
             Ok(None) => {
                 let until = self.window(index).latest().map(|latest_ms| format_ms(latest_ms.min(until_ms)));
                 let until = until.map_or(String::new(), |time| format!(" until {time}"));
-                Err(self.place.error(format!("the archive has no flush that deleted a key{until}; use --at")))
+                let has_gap = self.window(index).periods().len() > 1;
+                let gap = if has_gap { ", unless it is in a gap that `kv-cli backups` shows" } else { "" };
+                Err(self.place.error(format!("the archive has no flush that deleted a key{until}{gap}; use --at")))
             }
             Err(damaged) => Ok(Err(damaged)),
         }
@@ -228,6 +231,14 @@ impl Recovery<'_> {
                 }
             }
         }
+        let configured = index.catalog_at(time_ms).into_iter().flat_map(|catalog| &catalog.manifest.buckets);
+        let mut ordinary = configured.filter(|(name, it)| !it.transactions && database_of(name.as_bytes()).is_some());
+        if let Some((name, _)) = ordinary.next().filter(|_| self.bucket.is_none()) {
+            note(format_args!(
+                "note: databases that are not transactional, such as {name}, are only in the backups; after a \
+                 FLUSHALL, restore them with --bucket and without --before-flush"
+            ));
+        }
         if flushes.has_any_before(first_ms) {
             note(format_args!("note: to undo an earlier flush instead, add --at {}", format_ms(first_ms - 1)));
         }
@@ -255,7 +266,8 @@ impl Recovery<'_> {
             return Err(refusal("the archive is damaged".into()));
         }
         if end_ms + LAG_MS_MAX < until_ms.min(now_ms()) {
-            note(format_args!("warning: the archive ends at {}, and has no later flush", format_ms(end_ms)));
+            let end = format_ms(end_ms);
+            return Err(refusal(format!("the archive ends at {end}, until an archiver has caught up")));
         }
         Ok(())
     }

@@ -183,5 +183,6 @@ fn archive_as_json(archive: &Index) -> serde_json::Value {
     };
     let buckets =
         archive.buckets().into_iter().map(|bucket| (bucket.clone(), periods(archive.window_of(bucket)).into()));
-    json!({ "window": periods(archive.window()), "buckets": serde_json::Map::from_iter(buckets), "damaged": archive.damage })
+    let buckets = serde_json::Map::from_iter(buckets);
+    json!({ "window": periods(archive.window()), "buckets": buckets, "damaged": archive.damage })
 }

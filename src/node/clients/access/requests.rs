@@ -294,7 +294,9 @@ impl NodeHandle {
         let (need, change) = match &request {
             TreeRequest::Buckets => (Need::Login, None),
             TreeRequest::Get { path, .. } if path == EXTENSIONS_PATH => (Need::Login, None),
-            TreeRequest::Get { path, .. } if path == LastBackup::PATH || path == BackupPlaces::PATH => (WATCH, None),
+            TreeRequest::Get { path, .. } if path == LastBackup::PATH => (WATCH, None),
+            // Backups update it with only the permission `admin`.
+            TreeRequest::Get { path, .. } if path == BackupPlaces::PATH && !caller.could(ADMIN) => (WATCH, None),
             TreeRequest::Get { path, .. } if path.starts_with(DAMAGE_PREFIX) => (WATCH, None),
             TreeRequest::Get { .. } | TreeRequest::List { .. } | TreeRequest::Watch { .. } => (ADMIN, None),
             TreeRequest::Create { path, .. } => (ADMIN, Some(format!("coord create {path}"))),

@@ -69,7 +69,8 @@ impl Backup {
             never = Box::pin(backups) => never,
         };
         let end = archiver.window().map(|window| format!("ends at {}", format_ms(window.until_ms)));
-        note(format_args!("stopped; the recovery window {}", end.unwrap_or("is empty".into())));
+        let outcome = if is_complete { "stopped" } else { "stopped without archiving the last writes" };
+        note(format_args!("{outcome}; the recovery window {}", end.unwrap_or("is empty".into())));
         Ok(if is_complete { Exit::Done } else { signal })
     }
 
