@@ -366,7 +366,12 @@ async fn the_archive_continues_across_a_resharding() {
     let before = moment().await;
     redis.expect("MSET a 2 b 2", "OK").await;
     cli(&nodes, "bucket set default shards=3");
+    redis.expect("SET a swapped", "OK").await;
+    let swapped = moment().await;
     await_archived(&nodes).await;
+    let (code, exported, stderr) = outcome(&nodes, &format!("export --backup shop --at {swapped}"));
+    let is_in_gap = code != 0 && stderr.contains("outside the recovery window");
+    assert!(is_in_gap || exported.contains("swapped"), "{exported}{stderr}");
     redis.expect("MSET a 3 b 3", "OK").await;
     let after = moment().await;
     redis.expect("MSET a 4 b 4", "OK").await;
@@ -375,4 +380,33 @@ async fn the_archive_continues_across_a_resharding() {
         cli(&nodes, &format!("restore shop --at {time} --bucket default --into db{database}"));
         nodes.connect_to(1, database).await.expect("MGET a b", values).await;
     }
+}
+
+#[tokio::test]
+async fn a_flush_is_undone_without_its_neighbours_and_only_if_it_is_the_last() {
+    let nodes = Nodes::start_single_transactional().await;
+    cli(&nodes, "bucket set db1 transactions=true");
+    let archiver = Archiver::start(&nodes, "").await;
+    let mut redis = nodes.connect(1).await;
+    redis.expect("SET precious 0; SELECT 1; SET precious 1; FLUSHALL", "OK").await;
+    let between = moment().await;
+    redis.expect("SET junk 1; FLUSHDB", "OK").await;
+    let (_, exported, stderr) = outcome(&nodes, "export --backup shop --before-flush --bucket db1");
+    assert!(exported.contains("junk") && stderr.contains("to undo an earlier flush"), "{exported}{stderr}");
+    assert_eq!(cli_json(&nodes, &format!("restore shop --before-flush --at {between}"))["keys"], 2);
+    redis.expect("KEYS *", "[precious]").await;
+
+    archiver.stop().await;
+    redis.expect("FLUSHDB", "OK").await;
+    assert_refused(&nodes, "restore shop --before-flush", &["until an archiver has caught up"]);
+}
+
+#[tokio::test]
+async fn an_archiver_notices_at_once_that_its_place_is_gone() {
+    let nodes = Nodes::start_single_transactional().await;
+    let archiver = Archiver::start(&nodes, "").await;
+    nodes.connect(1).await.expect("SET a 1", "OK").await;
+    await_archived(&nodes).await;
+    fs::rename(nodes.cluster.path("shop/archive"), nodes.cluster.path("moved")).unwrap();
+    until_true("it takes a new base", async || archiver.log().contains("taking a new base")).await;
 }

@@ -41,7 +41,10 @@ impl Transaction {
         }
         self.input = input;
         self.input_at = self.elapsed();
-        self.header.time_ms = self.header.time_ms.max(input.now_ms);
+        // A later batch of a sealed shard would tell an archive that the shard still had the bucket's keys then.
+        if !self.header.is_closed {
+            self.header.time_ms = self.header.time_ms.max(input.now_ms);
+        }
     }
 
     /// Sets the time back if the clock was corrected. Returns `false` if cleanup must finish first.
