@@ -108,6 +108,11 @@ impl RescuedShard {
         self.state.keys == 0
     }
 
+    /// Whether it has stopped serving its bucket, or has not begun to.
+    pub fn is_closed(&self) -> bool {
+        self.state.snapshot.checkpoint.header.is_closed
+    }
+
     /// `None` if the definitions are lost.
     pub fn indexes(&self) -> Option<Vec<IndexDefinition>> {
         let snapshot = &self.state.snapshot;

@@ -124,6 +124,26 @@ async fn a_rescue_has_what_a_backup_has_and_needs_only_the_tables_and_journals()
 }
 
 #[tokio::test]
+async fn a_rescue_just_after_a_resharding_leaves_the_former_shard_out() {
+    let mut nodes = durable_nodes(1, "", "[buckets.default]\ntransactions = true\n").await;
+    run_all(&nodes, 0, &["MSET a outdated b outdated deleted outdated".into()]).await;
+    cli(&nodes, "bucket set default shards=2");
+    run_all(&nodes, 0, &["SET a current", "SET b current", "DEL deleted"].map(String::from)).await;
+    nodes.cluster.stop_all(Signal::KILL);
+    let (code, warnings) = rescue(&nodes, "whole");
+    assert_eq!(code, 0, "{warnings}");
+
+    for name in ["ring", "coordination.redb"] {
+        fs::remove_file(nodes.cluster.data(1).join(name)).unwrap();
+    }
+    assert_eq!(rescue(&nodes, "bare").0, 2);
+    for backup in ["whole", "bare"] {
+        let keys = export(&nodes, backup).remove(0);
+        assert!(keys.matches("current").count() == 2 && !keys.contains("outdated"), "{backup}: {keys}");
+    }
+}
+
+#[tokio::test]
 async fn an_earlier_backup_adds_the_znodes_that_a_rescue_lacks_but_no_user() {
     let mut nodes = durable_nodes(1, "", "").await;
     for command in ["user add app", "user add former", "coord create /setting on", "backup last", "user remove former"]

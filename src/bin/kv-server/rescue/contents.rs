@@ -171,10 +171,22 @@ fn add_shards(database: &DamagedDatabase, buckets: &Buckets, contents: &mut Cont
         // A bucket that has become ordinary leaves an empty group for a while.
         let shard = RescuedShard::open(database, group)?;
         let Some(shard) = shard.filter(|shard| !shard.is_empty()) else { continue };
-        let name = guessed.get(&group).cloned().unwrap_or_else(|| format!("rescued-{group}"));
-        let reason = match guessed.contains_key(&group) {
-            true => "no readable ring has its properties",
-            false => "no readable ring has the name of this shard; `kv-cli restore --bucket --into` renames it",
+        let owner = resharded_bucket(buckets, group).or(guessed.get(&group));
+        let has_other_shards = owner.is_some_and(|name| !buckets.shards(name.as_bytes()).is_empty());
+        // A resharding keeps outdated or incomplete copies of the keys beside the shards that serve the bucket.
+        if has_other_shards && shard.is_closed() {
+            continue;
+        }
+        let separate = format!("rescued-{group}");
+        let (name, reason) = match owner {
+            None => {
+                (separate, "no readable ring has the name of this shard; `kv-cli restore --bucket --into` renames it")
+            }
+            Some(owner) if has_other_shards || shard.is_closed() => {
+                add_gap(&mut contents.manifest, owner, format!("bucket {separate} has another version of some keys"));
+                (separate, "no readable ring says that this shard serves its bucket, so its keys may be outdated")
+            }
+            Some(owner) => (owner.clone(), "no readable ring has its properties"),
         };
         add_gap(&mut contents.manifest, &name, reason.into());
         contents.manifest.buckets.entry(name.clone()).or_default().transactions = true;
@@ -202,6 +214,12 @@ fn add_shards(database: &DamagedDatabase, buckets: &Buckets, contents: &mut Cont
         }
     }
     Ok(())
+}
+
+fn resharded_bucket(buckets: &Buckets, group: u64) -> Option<&String> {
+    let mut reshardings = buckets.reshardings().iter();
+    let (name, _) = reshardings.find(|(_, plan)| plan.other_shards().iter().any(|spec| spec.group.id == group))?;
+    Some(name)
 }
 
 fn add_gap(manifest: &mut Manifest, bucket: &str, reason: String) {
