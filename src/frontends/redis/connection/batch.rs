@@ -18,8 +18,8 @@ use crate::commands::Task;
 use crate::error::failure_reply;
 use crate::execution::KeyStep;
 use crate::execution::ordinary::runner;
-use crate::execution::transactional::forward;
 use crate::execution::transactional::forwarded::Forwarded;
+use crate::execution::transactional::{forward, routing};
 use crate::store::program::ProgramMode;
 use crate::store::{Client, abandoned, unexpected_answer};
 use crate::table::{Access, Call};
@@ -188,7 +188,7 @@ async fn execute_forwarded(jobs: &[QueuedCommand]) -> Vec<Reply> {
         Work::Forward(forwarded) => Some((forwarded, job.ticket.protocol)),
         _ => None,
     });
-    let failure = match forward::run_commands(&jobs[0].client, calls).await {
+    let failure = match routing::run_commands(&jobs[0].client, calls).await {
         Ok(replies) if !replies.is_empty() => return replies,
         result => result.err().unwrap_or_else(unexpected_answer),
     };

@@ -87,7 +87,7 @@ impl DataPath {
             DataPath::Transactional => {
                 let call = table::resolve(words.collect()).map_err(malformed)?;
                 let forwarded = Forwarded { shard: client.shard_of_key(&key.name), ..call.into() };
-                transactional::forward::run_commands(client, once((&forwarded, Protocol::Resp2))).await
+                transactional::routing::run_commands(client, once((&forwarded, Protocol::Resp2))).await
             }
         }
     }

@@ -1,16 +1,13 @@
-//! Sends commands to the leader of a shard.
+//! The rules for sending commands to the leader of a shard.
 
 use bytes::BytesMut;
-use futures_util::FutureExt;
 use kv_core::request::{Failure, Kind};
 use kv_core::shard::Shard;
 use kv_node::runtime::env::Moment;
-use kv_resp::{Protocol, Reply};
+use kv_resp::Protocol;
 use kv_transactions::{LeaderReplies, Resend};
 
 use super::forwarded::Forwarded;
-use super::reroute;
-use crate::arguments::weight;
 use crate::execution::script_inputs::Supplier;
 use crate::store::Client;
 use crate::table::{Access, Call, Command, Flag, Gather, Handler};
@@ -39,33 +36,6 @@ pub fn fails_whole_request(failure: &Failure, began: Moment, client: &Client) ->
     // each wait as long again.
     let was_slow = began.elapsed() >= client.node().config.node.timing.request_timeout();
     failure.outcome_unknown() || was_slow && !matches!(failure, Failure::Invalid(_))
-}
-
-/// Returns the replies of the first calls. The others had no effect. All must be for the same shard.
-pub async fn run_commands(
-    client: &Client,
-    calls: impl Iterator<Item = (&Forwarded, Protocol)> + Clone,
-) -> Result<Vec<Reply>, Failure> {
-    let mut steps = BytesMut::with_capacity(calls.clone().map(|(one, _)| weight(&one.call.words)).sum());
-    let reads = calls.clone().map(|(one, _)| is_plain_read(&one.call));
-    let kind = if reads.clone().all(|is_read| is_read) { Kind::Read } else { Kind::Write };
-    for (one, protocol) in calls.clone() {
-        one.encode(protocol, &mut steps);
-    }
-    let Some((first, protocol)) = calls.clone().next() else { return Ok(vec![]) };
-    let mut result = client.submit_mixed(first.shard, steps.freeze(), kind, reads, None).await;
-    if result.as_ref().is_ok_and(|replies| replies.resend.is_some()) {
-        let encode = |calls: &[(Forwarded, Protocol)], out: &mut BytesMut| calls[0].0.encode(protocol, out);
-        result = Box::pin(resubmit(client, first.shard, kind, result?, &mut [(first.clone(), protocol)], encode)).await;
-    }
-    match result {
-        Ok(replies) => Ok(replies.replies.map(Reply::Encoded).collect()),
-        Err(failure) if client.is_resharded(first.shard, &failure) => {
-            let calls = calls.map(|(one, protocol)| (one.clone(), protocol)).collect();
-            Ok(reroute::run(client, calls).boxed_local().await)
-        }
-        Err(failure) => Err(failure),
-    }
 }
 
 /// Sends the step that `encode` makes of `calls` again, for as long as its scripts lack inputs or need another shard.

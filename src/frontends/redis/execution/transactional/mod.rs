@@ -32,7 +32,7 @@
 //! # Other commands
 //!
 //! A script or an [`exec`] is one step, and so atomic. [`scatter`] divides a command such as `MGET` among several
-//! shards, and then only each part is atomic. After a resharding, `reroute` finds the new shards of the commands that
+//! shards, and then only each part is atomic. After a resharding, [`routing`] finds the new shards of the commands that
 //! were waiting.
 
 pub mod blocking;
@@ -43,7 +43,7 @@ pub mod leader;
 mod plain;
 pub mod planner;
 pub mod replay;
-mod reroute;
+pub mod routing;
 pub mod scatter;
 pub mod sharding;
 pub mod watch;

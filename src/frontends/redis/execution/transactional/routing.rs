@@ -1,25 +1,98 @@
-//! Runs the commands that were planned for a shard which a resharding has replaced. None of them has had an effect.
-//!
-//! The connection queues no command for the new shards until these are done, so each key keeps its order.
+//! Sends commands to their shards, and to the new ones if a resharding has replaced those.
 
 use std::collections::BTreeMap;
+use std::iter::once;
 
+use bytes::BytesMut;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use kv_core::database::database_of;
+use kv_core::request::{Failure, Kind};
 use kv_core::shard::Shard;
 use kv_node::runtime::env::now;
 use kv_resp::{Protocol, Reply};
 
-use super::forward::{fails_whole_request, run_commands};
+use super::forward::{fails_whole_request, is_plain_read, resubmit};
 use super::forwarded::Forwarded;
+use super::scatter::{self, Parts};
 use super::sharding::{Destination, destination};
+use crate::arguments::weight;
+use crate::commands::{Scope, Task};
 use crate::error::{CommandResult, failure_reply};
 use crate::execution::plan::Plan;
 use crate::session::Session;
 use crate::store::{Client, unexpected_answer};
+use crate::table::{Gather, Handler};
 
-/// Returns the replies of the first calls, and at least one.
-pub async fn run(client: &Client, calls: Vec<(Forwarded, Protocol)>) -> Vec<Reply> {
+impl Destination {
+    /// Adapts a plan for a bucket with one shard.
+    #[inline(always)]
+    pub fn apply(self, plan: Plan, session: &Session) -> Plan {
+        if self == Destination::One(Shard::ONLY) {
+            return plan;
+        }
+        match plan {
+            Plan::Forward(forwarded) => self.route(forwarded, session).unwrap_or_else(Plan::from),
+            plan => plan,
+        }
+    }
+
+    /// Only a command for known shards joins their queues. The others run alone, which keeps the order of each key.
+    fn route(self, forwarded: Forwarded, session: &Session) -> CommandResult<Plan> {
+        let client = session.client.clone();
+        let protocol = session.protocol;
+        Ok(Plan::Task(match self {
+            Destination::One(shard) => return Ok(Plan::Forward(Forwarded { shard, ..forwarded })),
+            Destination::Any => Task::new(Scope::AllKeys, async move {
+                let forwarded = Forwarded { shard: client.any_shard()?, ..forwarded };
+                Ok(run_commands(&client, once((&forwarded, protocol))).await?.pop().ok_or_else(unexpected_answer)?)
+            }),
+            Destination::Several if scatter::is_small(&forwarded.call) => {
+                return Ok(Plan::Scatter(Parts::of(&forwarded.call, &client)?.into()));
+            }
+            Destination::Several => Task::new(Scope::AllKeys, scatter::split(client, forwarded.call)),
+            Destination::All
+                if let Some(Gather::Cursor | Gather::Task | Gather::Steps) = forwarded.call.command.gather
+                    && let Handler::Task(function) = forwarded.call.command.handler =>
+            {
+                function(&mut forwarded.call.arguments(), session)?
+            }
+            Destination::All => Task::new(Scope::AllKeys, scatter::broadcast(client, forwarded.call)),
+        }))
+    }
+}
+
+/// Returns the replies of the first calls. The others had no effect. All must be for the same shard.
+pub async fn run_commands(
+    client: &Client,
+    calls: impl Iterator<Item = (&Forwarded, Protocol)> + Clone,
+) -> Result<Vec<Reply>, Failure> {
+    let mut steps = BytesMut::with_capacity(calls.clone().map(|(one, _)| weight(&one.call.words)).sum());
+    let reads = calls.clone().map(|(one, _)| is_plain_read(&one.call));
+    let kind = if reads.clone().all(|is_read| is_read) { Kind::Read } else { Kind::Write };
+    for (one, protocol) in calls.clone() {
+        one.encode(protocol, &mut steps);
+    }
+    let Some((first, protocol)) = calls.clone().next() else { return Ok(vec![]) };
+    let mut result = client.submit_mixed(first.shard, steps.freeze(), kind, reads, None).await;
+    if result.as_ref().is_ok_and(|replies| replies.resend.is_some()) {
+        let encode = |calls: &[(Forwarded, Protocol)], out: &mut BytesMut| calls[0].0.encode(protocol, out);
+        result = Box::pin(resubmit(client, first.shard, kind, result?, &mut [(first.clone(), protocol)], encode)).await;
+    }
+    match result {
+        Ok(replies) => Ok(replies.replies.map(Reply::Encoded).collect()),
+        Err(failure) if client.is_resharded(first.shard, &failure) => {
+            let calls = calls.map(|(one, protocol)| (one.clone(), protocol)).collect();
+            Ok(reroute(client, calls).boxed_local().await)
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Runs calls that had no effect in a former shard. Returns the replies of the first ones, and at least one.
+///
+/// The connection queues no command for the new shards until these are done, so each key keeps its order.
+async fn reroute(client: &Client, calls: Vec<(Forwarded, Protocol)>) -> Vec<Reply> {
     let mut by_shard = BTreeMap::<Shard, (Vec<usize>, Vec<(Forwarded, Protocol)>)>::new();
     for (position, (forwarded, protocol)) in calls.into_iter().enumerate() {
         match destination(&forwarded.call, client) {
