@@ -301,7 +301,7 @@ async fn a_full_disk_turns_it_back() {
 
     disk.empty().unwrap();
     cli(&nodes, "cluster rate --transfer default");
-    until_true("writes succeed", async || redis.last_reply("SET probe 1").await == "OK").await;
+    until_true("the node notices", async || nodes.cluster.log(1).contains("the disk has free space again")).await;
     reshard(&nodes, "shards=3").await;
     assert_eq!(assert_succeed(&mut redis, &READS).await, before);
     assert_eq!(cli_json(&nodes, "bucket get default")["properties"]["shards"], 3);

@@ -143,9 +143,14 @@ pub async fn update_bucket(
         check(name, &settings, cluster.replication)?;
         check_change(&before, &settings, &ring.value, cluster.replication)
             .map_err(|reason| Error::Invalid { reason: format!("bucket '{name}': {reason}") })?;
-        let is_resharding = ring.value.reshardings().get(name).is_some_and(Resharding::is_running);
-        if is_resharding && (becomes_ordinary || settings.shards != before.shards || settings.n != before.n) {
-            let reason = format!("bucket '{name}' is getting more shards; wait until that has ended, or cancel it");
+        if let Some(resharding) = ring.value.reshardings().remove(name).filter(Resharding::is_running)
+            && (becomes_ordinary || settings.shards != before.shards || settings.n != before.n)
+        {
+            let reason = if resharding.is_copying() {
+                format!("bucket '{name}' is getting more shards; wait until that has ended, or cancel it")
+            } else {
+                format!("bucket '{name}' is about to delete its former shards; retry in some seconds")
+            };
             return Err(Error::Invalid { reason });
         }
         let groups = if is_new {

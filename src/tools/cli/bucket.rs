@@ -10,6 +10,7 @@ use kv_core::bucket::{BucketSettings, Buckets, PROPERTIES, Property};
 use kv_core::compat::is_extension;
 use kv_core::database::{MISTAKEN_BUCKET, MISTAKEN_BUCKET_NOTE};
 use kv_core::id::Epoch;
+use kv_core::shard::SHARDS_MAX;
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;
 
@@ -201,7 +202,8 @@ async fn reshard(
 ) -> Result<Vec<(String, String)>, CliError> {
     let (shards, others): (Vec<_>, Vec<_>) = properties.iter().cloned().partition(|(name, _)| name == "shards");
     let becomes_ordinary = others.iter().any(|(name, value)| name == "transactions" && value == "false");
-    let count = shards.last().and_then(|(_, value)| value.parse().ok()).filter(|_| !becomes_ordinary);
+    let count = shards.last().and_then(|(_, value)| value.parse().ok());
+    let count = count.filter(|count| (1..=SHARDS_MAX).contains(count) && !becomes_ordinary);
     let Some(count) = count else { return Ok(properties) };
     let Some(growth) = Growth::find(client, bucket, count, is_forced).await? else { return Ok(properties) };
     let running = growth.check().await?;

@@ -3,14 +3,23 @@
 use std::collections::BTreeMap;
 
 use kv_admin::members::from_leaders;
-use kv_cli_runtime::{Name, count};
+use kv_cli_runtime::{CliError, Name, count};
 use kv_client::{Client, ClientError};
 use kv_diagnostics::groups::{advise, outliers, shards_of};
+use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::group::{GroupReport, NON_ATOMIC_COUNTER, ShardReport};
 use kv_wire::report::StatsReport;
 
 use crate::output::Output;
 use crate::table::{Table, bytes};
+
+/// The shards of all transactional buckets.
+pub async fn shard_reports(client: &Client) -> Result<Vec<ShardReport>, CliError> {
+    match client.request(None, ClientRequest::Shards).await? {
+        ClientResponse::Shards(shards) => Ok(shards),
+        _ => Err(CliError::unexpected_response()),
+    }
+}
 
 /// One report for each transactional bucket.
 pub async fn reports(client: &Client) -> Result<Vec<GroupReport>, ClientError> {

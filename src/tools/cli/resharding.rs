@@ -13,8 +13,8 @@ use kv_wire::report::StatsReport;
 use kv_wire::resharding::{DiskNeed, ReshardCommand, ReshardPhase, ReshardPlan, ReshardReport, ReshardRequest};
 use tokio::time::{Instant, sleep};
 
+use crate::groups;
 use crate::output::Output;
-use crate::shards;
 use crate::table::{Table, bytes};
 
 const POLL: Duration = Duration::from_millis(200);
@@ -39,9 +39,12 @@ pub async fn reports(client: &Client) -> Result<Vec<ReshardReport>, CliError> {
 }
 
 pub async fn send(client: &Client, bucket: &str, command: ReshardCommand) -> Result<ReshardPlan, CliError> {
-    match client.request(None, ClientRequest::Reshard(ReshardRequest { bucket: bucket.into(), command })).await? {
-        ClientResponse::ReshardPlan(plan) => Ok(*plan),
-        _ => Err(CliError::unexpected_response()),
+    match client.request(None, ClientRequest::Reshard(ReshardRequest { bucket: bucket.into(), command })).await {
+        Ok(ClientResponse::ReshardPlan(plan)) => Ok(*plan),
+        Ok(_) => Err(CliError::unexpected_response()),
+        // The reason has its own advice.
+        Err(ClientError::Failure(Failure::Invalid(reason))) => Err(CliError::Usage(reason)),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -86,7 +89,7 @@ impl<'a> Growth<'a> {
     }
 
     async fn present_shards(&self) -> Result<Vec<ShardReport>, CliError> {
-        let mut all = shards::reports(self.client).await?;
+        let mut all = groups::shard_reports(self.client).await?;
         all.retain(|shard| shard.group.bucket == self.bucket);
         Ok(all)
     }

@@ -13,6 +13,7 @@ use kv_wire::resharding::ReshardCommand;
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
+use crate::groups;
 use crate::options::name;
 use crate::output::Output;
 use crate::resharding;
@@ -48,7 +49,7 @@ impl Shards {
         if self.cancel {
             resharding::send(&client, self.name.as_text().unwrap_or_default(), ReshardCommand::Cancel).await?;
         }
-        let mut shards = reports(&client).await?;
+        let mut shards = groups::shard_reports(&client).await?;
         shards.retain(|shard| Some(shard.group.bucket.as_str()) == self.name.as_text());
         let Some(total) = GroupReport::totals(&shards).pop() else {
             return Err(CliError::Usage(format!("bucket {} is not transactional, so it has no shards", self.name)));
@@ -76,14 +77,6 @@ impl Shards {
             ));
         }
         Ok(Exit::Done)
-    }
-}
-
-/// The shards of all transactional buckets.
-pub async fn reports(client: &Client) -> Result<Vec<ShardReport>, CliError> {
-    match client.request(None, ClientRequest::Shards).await? {
-        ClientResponse::Shards(shards) => Ok(shards),
-        _ => Err(CliError::unexpected_response()),
     }
 }
 
@@ -144,7 +137,7 @@ pub fn print_moves(moves: &[ShardMove], output: &mut Output) {
 
 /// What a rebalance waits for, as far as the user may see it.
 pub async fn waits(client: &Client) -> Vec<String> {
-    let all = reports(client).await.unwrap_or_default();
+    let all = groups::shard_reports(client).await.unwrap_or_default();
     let lines = ShardReport::by_bucket(&all).filter(|shards| shards.len() > 1).filter_map(|shards| {
         let bucket = Name::new(shards[0].group.bucket.as_str()).argument();
         let named = name_shards(shards, |shard| shard.is_moving)?;

@@ -20,7 +20,7 @@ use crate::connection::ConnectOptions;
 use crate::listeners::Listeners;
 use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
-use crate::{groups, impairments, indexes, internal_errors, recovery, resharding, shards, storage, zones};
+use crate::{groups, impairments, indexes, internal_errors, recovery, resharding, storage, zones};
 
 const AFTER_HELP: &str = "\
 STATE is as seen from this client, which reaches a node at its ADDRESS or else through the node that answered first. \
@@ -85,7 +85,7 @@ impl Status {
         }
         let age_s = |last: LastBackup| now_ms().saturating_sub(last.taken_ms) / 1000;
         // A node of release 0.1.4 has no such report.
-        let shards = if groups.is_empty() { vec![] } else { shards::reports(&client).await.unwrap_or_default() };
+        let shards = if groups.is_empty() { vec![] } else { groups::shard_reports(&client).await.unwrap_or_default() };
         let reshardings =
             if groups.is_empty() { vec![] } else { resharding::reports(&client).await.unwrap_or_default() };
         let single_points = single_points(&ring, service.as_ref(), &groups, &shards, &up);

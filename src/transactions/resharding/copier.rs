@@ -62,6 +62,8 @@ pub struct CopierHeartbeat {
 pub(super) enum Stop {
     /// Another attempt may succeed.
     Restart(String),
+    /// This node's ring no longer has the plan.
+    Ended,
     /// The resharding must be turned back.
     Fail(String),
 }
@@ -145,7 +147,8 @@ pub async fn run(parent: Arc<Group>, replica: Arc<RaftReplica>, plan: Epoch) {
                     log::info!("bucket {name}: it was flushed, so its copy to the new shards starts again");
                     sleep(ROUND_INTERVAL).await;
                 }
-                Err(Stop::Restart(reason)) => return reason,
+                Err(Stop::Restart(reason)) => return Some(reason),
+                Err(Stop::Ended) => return None,
                 Err(Stop::Fail(reason)) => {
                     log::error!("bucket {name}: cannot copy it to the new shards: {reason}");
                     *status.pacing.borrow_mut() = Pacing::default();
@@ -160,7 +163,7 @@ pub async fn run(parent: Arc<Group>, replica: Arc<RaftReplica>, plan: Epoch) {
         never = status.send_heartbeats() => never,
         reason = copy => reason,
     };
-    if status.parent.copied_in() == Some(plan) {
+    if let Some(reason) = reason.filter(|_| status.parent.copied_in() == Some(plan)) {
         log::warn!("bucket {name}: its copy to the new shards must start again: {reason}");
     }
     drop(status);
@@ -188,7 +191,7 @@ impl<'a> Copier<'a> {
     async fn run(status: &'a Status, replica: &'a Arc<RaftReplica>) -> Result<(), Stop> {
         let host = &*status.parent.host;
         let children = Transactions::of(host.node()).map_or(vec![], |all| all.children_of(host));
-        let epoch = Copier::spec_of(host).filter(|_| !children.is_empty()).ok_or_else(ended)?.since;
+        let epoch = Copier::spec_of(host).filter(|_| !children.is_empty()).ok_or(Stop::Ended)?.since;
         let (view, position) = pin(&status.parent, replica).await?;
         let mut copier = Copier {
             status,
@@ -241,7 +244,7 @@ impl<'a> Copier<'a> {
         loop {
             let began = now();
             presence.mark_unchanged();
-            let spec = Copier::spec_of(self.host).ok_or_else(ended)?;
+            let spec = Copier::spec_of(self.host).ok_or(Stop::Ended)?;
             self.epoch = spec.since;
             let is_sealing = spec.phase == Phase::Closing;
             if checked != Some(spec.since) && (!is_sealing || self.seal().await) {
@@ -469,10 +472,6 @@ impl<'a> Copier<'a> {
         self.replica.storage.report_read_error(error);
         Stop::Restart(format!("this node's replica cannot be read: {}", describe_damage(error)))
     }
-}
-
-fn ended() -> Stop {
-    Stop::Restart("the plan has ended".into())
 }
 
 /// The applied state, and its place in the log.

@@ -1,6 +1,7 @@
 //! Checks, starts and cancels a resharding for an operator.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -10,9 +11,10 @@ use kv_core::id::StoreId;
 use kv_core::request::Failure;
 use kv_core::shard::ShardSpec;
 use kv_node::redis::Feature;
+use kv_node::runtime::env::now;
 use kv_wire::group::ShardReport;
 use kv_wire::resharding::{DiskNeed, ReshardCommand, ReshardPlan, ReshardRequest};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::survey::Survey;
 use crate::group::Group;
@@ -20,6 +22,7 @@ use crate::service::Transactions;
 
 /// A replica takes this much more than its keys and values, for its log and for files that await compaction.
 const DISK_PERCENT: u64 = 125;
+const LEADER_POLL: Duration = Duration::from_millis(100);
 const CANCELLED: &str = "it was cancelled";
 
 fn refusal(bucket: &str, reason: &str) -> Failure {
@@ -82,8 +85,8 @@ impl Transactions {
             return Err(refusal(bucket, "with keys, that needs release 0.1.7 on every member; upgrade the others"));
         }
         let name = Bytes::from(bucket.to_owned());
-        let reports = join_all(self.shards(&name)?.into_iter().map(Group::report));
-        let (parents, survey) = tokio::join!(reports, self.survey(&name, true));
+        let (parents, survey) = tokio::join!(self.report_led_shards(&name), self.survey(&name, true));
+        let parents = parents?;
         let unavailable = |reason: &str| self.unavailable(format!("bucket '{bucket}' keeps its shards: {reason}"));
         if let Some(store) = survey.silent().next() {
             let node = self.node().ring.load().ring.node_of(store);
@@ -120,6 +123,18 @@ impl Transactions {
         })
     }
 
+    /// Gives new shards some time for their first election.
+    async fn report_led_shards(&self, bucket: &Bytes) -> Result<Vec<ShardReport>, Failure> {
+        let deadline = now() + self.patience() / 3;
+        loop {
+            let reports = join_all(self.shards(bucket)?.into_iter().map(Group::report)).await;
+            if reports.iter().all(|report| report.group.leader.is_some()) || now() >= deadline {
+                return Ok(reports);
+            }
+            sleep(LEADER_POLL).await;
+        }
+    }
+
     /// Assumes that the keys spread evenly over the slots of each parent.
     fn disk_needs(&self, survey: &Survey, parents: &[ShardReport], children: &[ShardSpec]) -> Vec<DiskNeed> {
         let factor = (children.len() / parents.len()).max(1);
@@ -143,9 +158,7 @@ impl Transactions {
             let view = self.read_registry(session).await?;
             let specs = view.ring.groups().remove(bucket).unwrap_or_default();
             let Some(plan) = view.ring.reshardings().remove(bucket).filter(|plan| plan.is_copying()) else {
-                let count = specs.len();
-                let reason =
-                    format!("bucket '{bucket}' has no resharding that can be cancelled; it has {count} shards");
+                let reason = format!("bucket '{bucket}' has no resharding that can be cancelled");
                 return Err(Failure::Invalid(reason));
             };
             let step = ReshardStep::TurnBack { reason: CANCELLED.into(), at_ms: self.node().env.wall_ms() };

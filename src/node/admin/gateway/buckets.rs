@@ -168,8 +168,9 @@ impl Gateway {
             let reason = if specs.is_empty() || shards == 0 {
                 format!("bucket '{bucket}' keeps transactions={}: {cause}", !specs.is_empty())
             } else {
-                let advice = "With keys, `kv-cli bucket set` can raise the number to a multiple. For another one, \
-                              `kv-cli restore --bucket --into` copies a backup into a new bucket";
+                let advice = "With keys, an administrator of the whole cluster can raise the number to a multiple \
+                              with `kv-cli bucket set`. For another one, `kv-cli restore --bucket --into` copies a \
+                              backup into a new bucket";
                 format!("bucket '{bucket}' keeps shards={}: {cause}. {advice}", specs.len())
             };
             return Err(TreeFailure::Invalid { reason });
