@@ -199,7 +199,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::HideArchiveGap, &[1]),
     (Mutant::ArchiveUncommittedBatch, &[0]),
     (Mutant::SkipReshardTail, &[1]),
-    (Mutant::RetryInChild, &[0]),
+    (Mutant::RetryInChild, &[28]),
     (Mutant::SwapWithoutCheck, &[0]),
 ];
 
@@ -218,6 +218,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
             let mut plan = Plan::resharding(4 * seed + 1);
             plan.set_faults(&[Kind::Kill, Kind::Hold]);
             plan.temper.pause_max = Duration::from_millis(400);
+            plan.temper.fault_min = Duration::from_millis(50);
             plan.temper.fault_max = Duration::from_millis(300);
             plan.habits.pause_max = Duration::from_millis(20);
             plan

@@ -81,7 +81,11 @@ impl Phase<'_> {
             let request = async {
                 let reply = ask(&mut redis, node, database, &lines).await?.pop().expect("each command has a reply");
                 let is_allowed = reply.to_string() == *expected || self.may_read_stale(node, database, key);
-                if is_allowed { Ok(()) } else { Err(format!("the last reply is {reply}")) }
+                if is_allowed {
+                    Ok(())
+                } else {
+                    Err(format!("the last reply is {reply}; {}", self.describe_placement(database, key)))
+                }
             };
             if self.majority.contains(&node) {
                 self.expect(&format!("{lines:.70} in database {database} on n{node}"), request).await;

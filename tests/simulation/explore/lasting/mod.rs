@@ -202,6 +202,13 @@ impl Phase<'_> {
             && primaries.any(|primary| primary.zone == reader.zone && !self.majority.contains(&primary.node))
     }
 
+    fn describe_placement(&self, database: u32, name: &str) -> String {
+        let ring = &self.client.ring().ring;
+        let primaries = ring.owners(ring.partition_of(&Key::new(bucket(database), name.to_owned())));
+        let primaries = Vec::from_iter(primaries.map(|primary| format!("n{} in {}", primary.node, primary.zone)));
+        format!("the key's primaries on the ring are {}", primaries.join(", "))
+    }
+
     /// Names for which the healthy nodes are a majority of the replicas, and whether that holds for all names.
     fn available_keys(&self, database: u32, tag: &str) -> (Vec<String>, bool) {
         const SAMPLE: usize = 200;
