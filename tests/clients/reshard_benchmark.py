@@ -138,7 +138,7 @@ def main() -> None:
         shutil.rmtree(directory / f"data{NODES - 1}")
         await_voters(cli, NODES - 1)
         began = time.monotonic()
-        servers[-1] = stack.enter_context(running(commands[-1]))
+        servers[-1] = stack.enter_context(running([*commands[-1], "--new-disk"]))
         await_voters(cli, NODES)
         print(f"rebuilding a wiped replica: {time.monotonic() - began:.1f} s")
         subprocess.run([*cli, "cluster", "watch"], stdout=subprocess.DEVNULL, check=False)
