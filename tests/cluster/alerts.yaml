@@ -428,6 +428,15 @@ tests:
         exp_samples: [{labels: '{alertname="KvBackupPlaceOld", job="kv-bad"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'kv_archive_age_seconds{job="kv", place="/local"}', values: 3 200 3+0x58}
+      - {series: 'kv_archive_age_seconds{job="kv-bad", place="/local"}', values: 130+60x60}
+    promql_expr_test:
+      - *delayed
+      - expr: *firing
+        eval_time: 3m
+        exp_samples: [{labels: '{alertname="KvArchiveOld", job="kv-bad"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'kv_backup_pruning_failed{job="kv", place="/local"}', values: 0+0x60}
       - {series: 'kv_backup_pruning_failed{job="kv-bad", place="/local"}', values: 1+0x60}
     promql_expr_test:
