@@ -115,7 +115,7 @@ async fn definitions_aliases_and_cursors_work_with_and_without_shards() {
         redis.expect("HSET d:invalid n x; SET d:string 1; HSET other t 1; FT.DROPINDEX i DD; DBSIZE", "3").await;
         redis.expect("FT.INFO i", "-Unknown index name").await;
         redis.expect(&format!("FLUSHDB; {CREATE}"), "OK").await;
-        assert_reports(&nodes, "bucket set default shards=2", false, "an index counts too");
+        assert_reports(&nodes, "bucket set default transactions=false", false, "an index counts too");
         redis.expect(&format!("SELECT 1; {CREATE}"), "-ERR an index needs one order").await;
     }
 }
