@@ -209,6 +209,7 @@ pub async fn advance_resharding(
             }
             ReshardStep::Reopen => ring.change_phase(bucket, Phase::Closing, Phase::Active),
             ReshardStep::Swap => {
+                // One write replaces all shards and the property, so no ring mixes parents and children.
                 ring.set_groups(bucket, others.to_vec());
                 changes.push(store_count(session, &mut ring, bucket, expected_plan.count).await?);
                 let stage = ReshardStage::Retiring(expected_shards.to_vec());

@@ -94,6 +94,7 @@ impl Transactions {
         } else if parents.iter().any(|parent| parent.group.leader.is_none()) {
             return Err(unavailable("a shard has no leader; see `kv-cli status`"));
         }
+        // Each node counts only what it has run as a leader, so the check needs the answers of all.
         let cross_slot: u64 = survey.states().map(|(_, state)| state.cross_slot).sum();
         if cross_slot > 0 && !is_forced {
             let reason = format!(
