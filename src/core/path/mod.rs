@@ -29,7 +29,7 @@ use std::time::Duration;
 pub use self::placement::Placement;
 pub use self::request::{MergeQuorums, Path, ProgramKind, Requirements, RoutedRequest};
 pub use self::round::{Batch, BatchEntry, BatchQuorum, CachedClaim, RoundPath};
-pub use self::scope::{Scope, fits_zone, zone_route};
+pub use self::scope::{Scope, fits_zone, zone_misses_updates, zone_route};
 pub use self::write::{MintRecovery, MintRefusal, OnConflict, WriteMode};
 use super::bucket::BucketSettings;
 use super::id::{Epoch, NodeId, StoreId};

@@ -74,3 +74,20 @@ pub fn fits_zone(
             Operation::Merge { .. } => false,
         }
 }
+
+/// Whether a primary in another zone orders the key's updates although it has a bad link to one on `local`. It does so
+/// if every primary has a bad link. The zone's primary may then lack those updates, which a majority has.
+pub fn zone_misses_updates(node: &impl NodeState, ring: &Ring, primaries: &[StoreId], local: &Route) -> bool {
+    let ranking = node.ranking();
+    if ranking.is_empty() {
+        return false;
+    }
+    let is_live = node.live();
+    let live = primaries.iter().copied().filter(|store| is_live(*store));
+    let is_primary = |node| primaries.iter().any(|store| ring.node_of(*store) == node);
+    let first =
+        live.clone().min_by_key(|store| (ranking.rejects_writes(*store), ranking.rank_among(*store, is_primary)));
+    let distant = first.filter(|store| !local.owners.contains(store)).and_then(|store| ranking.get(store));
+    2 * live.count() > primaries.len()
+        && distant.is_some_and(|first| local.owners.iter().any(|store| first.bad_links.contains(&ring.node_of(*store))))
+}

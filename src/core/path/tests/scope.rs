@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::bucket::QuorumSize;
-use crate::path::{RoutedRequest, fits_zone, zone_route};
+use crate::path::{RoutedRequest, fits_zone, zone_misses_updates, zone_route};
 use crate::ring::Member;
 
 fn local_route(scene: &Scene) -> Option<Route> {
@@ -50,6 +50,28 @@ fn only_requests_without_exclusivity_fit_a_zone() {
             ("fallbacks are forbidden", &|(s, _)| (s.down, s.bucket.sloppy) = (vec![3], false), false),
             ("only another zone has the key", &|(s, _)| s.down = vec![1, 3], false),
             ("no zone has it", &|(s, _)| s.down = vec![1, 2, 3], true),
+        ],
+    );
+}
+
+#[test]
+fn a_zone_misses_the_updates_of_a_distant_primary_with_a_bad_link_to_it() {
+    let misses = |scene: &Scene| zone_misses_updates(scene, &ring(), &scene.route.owners, &local_route(scene).unwrap());
+    let mark = |scene: &mut Scene, links: &[[u32; 2]]| {
+        scene.own = 4;
+        for &[from, to] in links {
+            let bad_links = [NodeId(to)].into();
+            scene.ranking.set(StoreId(from.into()), &Impairment { bad_links, ..Impairment::default() });
+        }
+    };
+    let mark_all = |scene: &mut Scene| mark(scene, &[[1, 2], [2, 1], [3, 2]]);
+    check::<Scene, _>(
+        misses,
+        &[
+            ("no bad links", &|s| mark(s, &[]), false),
+            ("a third primary takes over", &|s| mark(s, &[[1, 2], [2, 1]]), false),
+            ("every primary has a bad link", &mark_all, true),
+            ("the bad links are outside the zone", &|s| mark(s, &[[1, 3], [2, 3], [3, 1]]), false),
         ],
     );
 }

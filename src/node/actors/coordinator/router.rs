@@ -19,7 +19,7 @@ use std::time::Duration;
 use kv_core::bucket::{BucketSettings, Locality};
 use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::mutant;
-use kv_core::path::{Path, Requirements, RoutedRequest, Scope, WriteMode, fits_zone};
+use kv_core::path::{Path, Requirements, RoutedRequest, Scope, WriteMode, fits_zone, zone_misses_updates};
 use kv_core::request::{self, Answer, Failure, Kind};
 use kv_core::ring::Route;
 use kv_core::version::Context;
@@ -332,10 +332,13 @@ fn choose_scope(
 ) -> (Scope, Arc<Route>) {
     let key = job.request.operation.key();
     let is_zonal = job.locality.map_or(job.source.assigned_at().is_none(), |locality| locality == Locality::Zone);
+    let route = view.route(partition);
+    let is_usable = |local: &Route| {
+        fits_zone(cluster, bucket, [route, local], job.routed())
+            && !zone_misses_updates(cluster, &view.ring, route.owners(bucket.n.unwrap_or(u8::MAX)), local)
+    };
     match cluster.route(view, key, partition, is_zonal && job.constraints.hold.is_none()) {
-        (Scope::Zone, local) if !fits_zone(cluster, bucket, [view.route(partition), &local], job.routed()) => {
-            cluster.route(view, key, partition, false)
-        }
+        (Scope::Zone, local) if !is_usable(&local) => cluster.route(view, key, partition, false),
         chosen => chosen,
     }
 }
