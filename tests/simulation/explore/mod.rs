@@ -127,6 +127,8 @@ const ONCE_FAILED: &[u64] = &[
     10084,         // A retained claim was fenced after a one-way link had sent commands to the next primary.
     1799153176339, // An outdated bad-link mark kept a coordination leader that a healthy voter could not reach.
     1799153176435, // The only voter returned to a snapshot from before the change of voters, and status named no step.
+    30046,         // A zone missed its own updates, because a primary that could not reach it ordered them.
+    1799157801643, // The harness counted a forgotten store that had returned from a snapshot as a healthy node.
 ];
 
 /// The parts run in parallel, and in rotation in CI.

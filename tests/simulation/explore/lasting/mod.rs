@@ -68,7 +68,10 @@ struct Phase<'a> {
 /// The cluster must be healthy. Does nothing if it cannot spare a node.
 pub async fn run(client: &Client, recorder: &Recorder, machines: &[Arc<Machine>], seed: u64) -> Result<(), String> {
     let rng = &mut StdRng::seed_from_u64(seed ^ 0x6c61_7374);
-    let machines = Vec::from_iter(machines.iter().filter(|machine| machine.is_serving()).cloned());
+    // A forgotten store that has returned from a snapshot serves until it learns of that.
+    let is_member = |machine: &Machine| client.ring().ring.node(machine.config.node.id).is_some();
+    let machines =
+        Vec::from_iter(machines.iter().filter(|machine| machine.is_serving() && is_member(machine)).cloned());
     let Some(majority) = choose_majority(&machines, rng) else { return Ok(()) };
     recorder.record(What::Struck(format!("the last phase begins; nodes {majority:?} will be healthy")));
     let phase = Phase {
