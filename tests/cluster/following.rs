@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use ::redis::{Connection, Value};
 use kv::testing::free_addresses;
 use kv_test_support::cli::{assert_reports, cli};
-use kv_test_support::nodes::Nodes;
+use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::programs::{Process, run};
 use kv_test_support::wait::{until, until_ok, until_true};
 use rand::rngs::StdRng;
@@ -119,6 +119,26 @@ async fn both_sides_are_equal_after_every_kind_of_failure() {
     cli(&nodes, "export --format rdb -o dump.rdb");
     query(&mut redis, "DEBUG RELOAD NOSAVE");
     assert_eq!(query(&mut redis, "DEBUG DIGEST"), digest);
+}
+
+#[tokio::test]
+async fn a_follower_continues_while_the_bucket_gets_more_shards() {
+    let nodes = Nodes::start_sharded(3, 1, TIMING).await;
+    let Some(source) = start_source(&nodes, "redis-server", 10).await else { return };
+    let mut redis = connect(&source.url(), 0);
+    let rng = &mut StdRng::seed_from_u64(1);
+    write_randomly(&mut redis, rng);
+    let follower = Follower::start(&nodes, &source.url()).await;
+    let mut resharding = nodes.cli(&["bucket", "set", "default", "shards=3"]);
+    let mut resharding = Process(resharding.stdout(Stdio::null()).spawn().unwrap());
+    let status = until("the shards are swapped", async || {
+        write_randomly(&mut redis, rng);
+        resharding.0.try_wait().unwrap()
+    });
+    assert!(status.await.success());
+    write_randomly(&mut redis, rng);
+    catch_up(&nodes, &mut redis).await;
+    follower.cut_over(&nodes, &source.url()).await;
 }
 
 #[tokio::test]

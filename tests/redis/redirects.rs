@@ -11,6 +11,7 @@ use kv_test_support::wait::{until, until_ok};
 use super::job_queues::Queue;
 use super::shards::{balanced, fill, scan};
 
+const LIBRARY_SCRIPTS: [&str; 3] = ["redis_cluster.py", "redis_cluster.cjs", "redis_cluster_node_redis.cjs"];
 const SHARDED: &str = "[buckets.default]\ntransactions = true\nshards = 6\n";
 
 fn enable(nodes: &Nodes, id: u32) {
@@ -103,13 +104,30 @@ async fn each_node_serves_and_lists_its_own_slots() {
 }
 
 #[tokio::test]
+async fn libraries_get_no_error_while_the_bucket_gets_more_shards() {
+    let Some(libraries) = libraries() else { return };
+    let nodes = start(SHARDED).await;
+    let count = balanced(&nodes).await.len();
+    let url = format!("redis://{}", nodes.address(1));
+    let mut clients = LIBRARY_SCRIPTS.map(|script| Queue::start(script, &libraries, &url));
+    for client in &mut clients {
+        client.advance_to(100).await;
+    }
+    cli(&nodes, &format!("bucket set default shards={}", 2 * count));
+    for mut client in clients {
+        client.advance_to(client.done() + 100).await;
+        client.allow_to_finish();
+        client.finish().await;
+    }
+}
+
+#[tokio::test]
 async fn libraries_get_no_error_while_all_nodes_are_replaced() {
     let Some(libraries) = libraries() else { return };
     let mut nodes = start(SHARDED).await;
     balanced(&nodes).await;
     let url = format!("redis://{}", nodes.address(1));
-    let scripts = ["redis_cluster.py", "redis_cluster.cjs", "redis_cluster_node_redis.cjs"];
-    let mut clients = scripts.map(|script| Queue::start(script, &libraries, &url));
+    let mut clients = LIBRARY_SCRIPTS.map(|script| Queue::start(script, &libraries, &url));
     for client in &mut clients {
         client.advance_to(100).await;
     }
