@@ -24,7 +24,7 @@ use crate::leadership::HEARTBEAT_INTERVAL;
 use crate::message::{Heartbeat, LeaderTerm, Leading, Message, RaftMessage, ReplicaStatus, Response, Status, encode};
 use crate::raft::types::ReplicaId;
 use crate::raft::{LogFault, RaftReplica};
-use crate::resharding::copier::CopierHeartbeat;
+use crate::resharding::heartbeat::CopierHeartbeat;
 use crate::resharding::survey::CopyProgress;
 use crate::service::Transactions;
 use crate::shard_client::ShardClient;

@@ -18,7 +18,7 @@ use kv_node::NodeHandle;
 use kv_node::cluster::view::RingView;
 use kv_node::groups::Services;
 use kv_node::redis::Feature;
-use kv_node::runtime::env::Purpose;
+use kv_node::runtime::env::{Purpose, now};
 use kv_node::runtime::tasks;
 use rand::RngCore;
 
@@ -28,6 +28,8 @@ use crate::quota::SharedLimit;
 use crate::state::SKEW_MS_MAX;
 use crate::succession::Rank;
 
+const YIELD_TIME_MAX: Duration = Duration::from_secs(2);
+const YIELD_POLL: Duration = Duration::from_millis(20);
 /// For messages that the receiver answers at once. The links detect a dead peer sooner.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 pub const IDLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -260,6 +262,15 @@ impl Host {
     pub async fn background<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let _permit = self.shared.background_threads.acquire().await;
         self.blocking(work).await
+    }
+
+    /// Call it before each step of a long series of writes. The engine's throttle delays every write alike, so
+    /// background work must not reach it. The wait is limited, because requests alone may keep the engine busy.
+    pub async fn yield_to_requests(&self) {
+        let deadline = now() + YIELD_TIME_MAX;
+        while self.services.engine.usage().pressure_percent > 0 && now() < deadline {
+            tokio::time::sleep(YIELD_POLL).await;
+        }
     }
 
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {

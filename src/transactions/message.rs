@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::promise::LeaseId;
 use crate::raft::types::{Checkpoint, Entry, LogId, ReplicaId, Types, Vote};
-use crate::resharding::copier::CopierHeartbeat;
+use crate::resharding::heartbeat::CopierHeartbeat;
 use crate::state::{Header, LeaderRequest, Outcome, Pairs};
 
 #[derive(Serialize, Deserialize)]

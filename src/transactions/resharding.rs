@@ -17,6 +17,7 @@
 
 pub(crate) mod copier;
 pub(crate) mod driver;
+pub(crate) mod heartbeat;
 pub(crate) mod operator;
 pub(crate) mod pacing;
 mod sender;

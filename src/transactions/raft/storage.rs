@@ -55,7 +55,7 @@ const READ_ERROR_TIME: Duration = Duration::from_secs(5);
 pub const SCAN_STEP: usize = 16;
 /// The work units of a scan that has passed as many deleted entries as the engine allows.
 const SHORT_PAGE_COST: usize = 16 << 10;
-const REMOVALS_MAX: usize = 1024;
+const REMOVALS_MAX: usize = 4096;
 const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Which replica of the group this store has, or had last.
@@ -307,7 +307,8 @@ impl Storage {
                 let mut batch = Batch::default();
                 let mut bytes = 0;
                 while let Some(after) = cursor.take_if(|_| batch.changes.len() < REMOVALS_MAX) {
-                    let page = readable::scan(&*engine, Space::Meta, &prefix, Some(&after), SCAN_STEP).ok()?;
+                    let limit = REMOVALS_MAX - batch.changes.len();
+                    let page = readable::scan(&*engine, Space::Meta, &prefix, Some(&after), limit).ok()?;
                     let is_in_range = |key: &Bytes| end.as_ref().is_none_or(|end| key < end);
                     cursor = page.next.filter(is_in_range);
                     for (key, value) in page.entries.iter().filter(|(key, _)| is_in_range(key)) {
@@ -322,6 +323,10 @@ impl Storage {
                 continue;
             };
             if !batch.changes.is_empty() {
+                // On a full disk, the removals are what lets compactions continue.
+                if self.host.services.gate.is_open() {
+                    self.host.yield_to_requests().await;
+                }
                 self.write_bulk(batch).await?;
                 self.note_garbage(bytes as u64);
             }

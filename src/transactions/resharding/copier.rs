@@ -3,10 +3,9 @@
 //! The log only tells which keys have changed. Their contents come from two views, because the log has neither the
 //! owner of a page nor the pages of a renamed key. A view ends with its process, so the next copier starts again.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,30 +14,25 @@ use kv_core::collection::{PageError, PageResult};
 use kv_core::group::{GroupSpec, Phase};
 use kv_core::id::Epoch;
 use kv_core::mutant;
-use kv_core::sync::lock;
 use kv_node::runtime::env::{Moment, now};
 use kv_wire::history::Position;
 use openraft::LogIdOptionExt;
-use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout, timeout_at};
 
+use super::heartbeat::Status;
 use super::pacing::Pacing;
 use super::sender::ChildSender;
 use super::survey::{CopyProgress, CopyStage};
 use crate::group::Group;
 use crate::history::at_header;
 use crate::history::batches::{BatchReader, ReadError};
-use crate::host::{Host, STATUS_TIMEOUT};
-use crate::message::Message;
+use crate::host::Host;
 use crate::raft::RaftReplica;
 use crate::service::Transactions;
 use crate::state::native::NativeStep;
 use crate::state::resharding::{ChildChanges, CopyStep, RecordSums, Source, View, Work};
 use crate::state::{Header, describe_damage, keys, strings};
 
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
-/// After this long without a heartbeat, the leader starts a copier of its own.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
 /// Even without changes, each child gets a step this often, which shows that it has a leader.
@@ -50,15 +44,6 @@ const READ_BYTES_MAX: usize = 2 << 20;
 /// A child with more unfinished index tasks would search slowly.
 const INDEX_TASKS_MAX: u64 = 1000;
 
-/// From a copier to the replicas of its parent, of which any may lead.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct CopierHeartbeat {
-    /// The copier needs the log after this entry.
-    pub position: u64,
-    /// See [`Pacing::write_rate_max`].
-    pub write_rate_max: Option<u64>,
-}
-
 pub(super) enum Stop {
     /// Another attempt may succeed.
     Restart(String),
@@ -66,73 +51,6 @@ pub(super) enum Stop {
     Ended,
     /// The resharding must be turned back.
     Fail(String),
-}
-
-impl Group {
-    pub(crate) fn on_copier_heartbeat(&self, heartbeat: CopierHeartbeat) {
-        lock(&self.local).copier = Some((heartbeat, now()));
-        self.host.write_rate_max.store(heartbeat.write_rate_max.unwrap_or(0), Ordering::Relaxed);
-    }
-
-    /// `None` unless some node runs a copier.
-    pub(crate) fn live_copier(&self) -> Option<CopierHeartbeat> {
-        let mut local = lock(&self.local);
-        if local.copier.take_if(|(_, at)| at.elapsed() > HEARTBEAT_TIMEOUT).is_some() {
-            self.host.write_rate_max.store(0, Ordering::Relaxed);
-        }
-        local.copier.map(|(heartbeat, _)| heartbeat)
-    }
-
-    /// The plan in which this group is a parent whose keys are being copied.
-    pub(crate) fn copied_in(&self) -> Option<Epoch> {
-        let view = self.host.node().ring.load();
-        let plan = view.buckets.resharding(&self.host.bucket).filter(|plan| plan.is_copying())?;
-        self.host.serving_spec_in(&view).map(|_| plan.began)
-    }
-}
-
-/// What the copier's two tasks share. Dropping it withdraws the copier's progress.
-struct Status {
-    parent: Arc<Group>,
-    progress: RefCell<CopyProgress>,
-    pacing: RefCell<Pacing>,
-    position: Cell<u64>,
-}
-
-impl Status {
-    fn publish(&self) -> CopierHeartbeat {
-        let write_rate_max = self.pacing.borrow().write_rate_max;
-        let progress = CopyProgress { is_throttled: write_rate_max.is_some(), ..self.progress.borrow().clone() };
-        lock(&self.parent.local).copy_progress = Some(progress);
-        let heartbeat = CopierHeartbeat { position: self.position.get(), write_rate_max };
-        self.parent.on_copier_heartbeat(heartbeat);
-        heartbeat
-    }
-
-    fn set_stage(&self, stage: CopyStage) {
-        self.progress.borrow_mut().stage = stage;
-        self.publish();
-    }
-
-    async fn send_heartbeats<T>(&self) -> T {
-        let host = &self.parent.host;
-        loop {
-            let heartbeat = self.publish();
-            for store in host.targets().into_iter().filter(|store| *store != host.store()) {
-                drop(host.call(store, Message::Copying(heartbeat), STATUS_TIMEOUT));
-            }
-            sleep(HEARTBEAT_INTERVAL).await;
-        }
-    }
-}
-
-impl Drop for Status {
-    fn drop(&mut self) {
-        let mut local = lock(&self.parent.local);
-        local.copy_progress = None;
-        local.copier = None;
-        self.parent.host.write_rate_max.store(0, Ordering::Relaxed);
-    }
 }
 
 /// Ends if the copy must start again. The caller drops it when the plan or the replica is gone.
@@ -405,6 +323,7 @@ impl<'a> Copier<'a> {
             header.totals.bytes,
         );
 
+        self.host.yield_to_requests().await;
         let rate = &self.host.shared.transfers;
         rate.spend(bytes);
         while timeout(PROBE_INTERVAL, rate.wait(&self.host.services)).await.is_err() {
