@@ -295,6 +295,13 @@ pub trait Engine: Ranges + 'static {
         false
     }
 
+    /// Whether a long series of writes should wait, before the throttle delays the writes of requests too. Compactions
+    /// run at full speed while a caller keeps getting `true`.
+    #[doc(hidden)]
+    fn defer_bulk_write(&self) -> bool {
+        false
+    }
+
     /// Whether the disk had lost synced batches when the engine was opened, and may have kept a part of them.
     #[doc(hidden)]
     fn has_partial_batches(&self) -> bool {

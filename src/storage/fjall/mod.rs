@@ -355,6 +355,10 @@ impl Engine for FjallEngine {
         self.store.read_stats.has_recent_disk_read()
     }
 
+    fn defer_bulk_write(&self) -> bool {
+        self.store.throttle.defer_bulk_write(&self.store)
+    }
+
     fn usage(&self) -> EngineUsage {
         let (store, view) = (&*self.store, self.store.view.load_full());
         let tables = view.trees.iter().flat_map(|tree| tree.tables.iter());

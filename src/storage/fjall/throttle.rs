@@ -31,6 +31,8 @@ const SEALED_MEMTABLES_MAX: usize = 2;
 const GRACE_BYTES: u64 = 2 << 20;
 /// A batch waits while the earlier ones are further ahead of the allowed rate than this.
 const BURST_BYTES: f64 = (256 << 10) as f64;
+/// Above this pressure, a megabyte delays the next batch by more than about a tenth of a second.
+const BULK_PRESSURE_MAX: f64 = 0.25;
 const POLL: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
@@ -71,6 +73,13 @@ impl Throttle {
             thread::sleep(POLL);
             store.refresh();
         }
+    }
+
+    /// See [`crate::Engine::defer_bulk_write`].
+    pub fn defer_bulk_write(&self, store: &Store) -> bool {
+        let is_deferred = pressure(&store.view.load(), &store.memtables) > BULK_PRESSURE_MAX;
+        self.pauses.fetch_add(is_deferred.into(), Relaxed);
+        is_deferred
     }
 
     /// Keeps rising while a batch waits.
