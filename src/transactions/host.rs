@@ -13,7 +13,7 @@ use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::impairment::Cause;
 use kv_core::mutant;
 use kv_core::ring::{Motion, Slice};
-use kv_core::shard::{Resharding, Shard, ShardSpec};
+use kv_core::shard::{Shard, ShardSpec};
 use kv_node::NodeHandle;
 use kv_node::cluster::view::RingView;
 use kv_node::groups::Services;
@@ -95,13 +95,7 @@ impl Host {
 
     /// Whether the group serves the bucket in a later epoch than that of an attempt to close it or its parent.
     pub fn has_reopened_after(&self, closing: Epoch) -> bool {
-        let view = self.node().ring.load();
-        let Some(spec) = self.serving_spec_in(&view) else { return false };
-        // A forced recovery of the coordination service can lose the whole attempt.
-        let is_forgotten = view.ring.epoch.generation > closing.generation
-            && spec.group.phase == Phase::Active
-            && !view.buckets.resharding(&self.bucket).is_some_and(Resharding::is_copying);
-        spec.group.since > closing || is_forgotten
+        self.serving_spec_in(&self.node().ring.load()).is_some_and(|spec| spec.group.since > closing)
     }
 
     /// Whether a replica of this generation may take part in Raft.
@@ -268,7 +262,7 @@ impl Host {
     /// background work must not reach it. The wait is limited, because requests alone may keep the engine busy.
     pub async fn yield_to_requests(&self) {
         let deadline = now() + YIELD_TIME_MAX;
-        while self.services.engine.usage().pressure_percent > 0 && now() < deadline {
+        while self.services.engine.defer_bulk_write() && now() < deadline {
             tokio::time::sleep(YIELD_POLL).await;
         }
     }

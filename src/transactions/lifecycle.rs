@@ -55,8 +55,9 @@ pub async fn drive(host: Arc<Host>) {
         let has_lost_store = view.ring.members().iter().any(|member| host.is_lost(member.store));
         let is_stable = specs.iter().all(|spec| spec.group.phase == Phase::Active && !spec.is_moving());
         let is_resharding = view.buckets.resharding(&host.bucket).is_some_and(Resharding::is_copying);
-        let has_work =
-            is_driver && (!is_stable || has_lost_store) || groups.iter().any(|group| group.may_need_recovery());
+        let has_work = is_driver && (!is_stable || has_lost_store)
+            || groups.iter().any(|group| group.may_need_recovery())
+            || groups.iter().zip(specs).any(|(group, spec)| unlisted_closing(group, spec).is_some());
         if has_work
             && let Some(next) = decide(&groups, specs.to_vec(), has_lost_store, is_resharding).await
             && let Some(session) = host.node().gateway.shared_session().load_full()
@@ -89,11 +90,24 @@ async fn decide(
         }
         return Some(reopened(specs));
     }
+    if let Some(closing) = groups.iter().zip(&specs).find_map(|(group, spec)| unlisted_closing(group, spec)) {
+        // The registry gives a group that differs the next epoch. That is repeated until it exceeds `closing`.
+        specs.iter_mut().for_each(|spec| spec.group.since = Epoch { counter: closing.counter + 1, ..closing });
+        return Some(specs);
+    }
     if specs[0].group.phase == Phase::Closing && !is_resharding {
         let are_closed = close(groups, specs[0].group.since).await?;
         return Some(if are_closed { vec![] } else { reopened(specs) });
     }
     end_moves(groups, specs).await
+}
+
+/// The epoch in which this node's replica has closed, if the ring shows no such attempt. A forced recovery or a volume
+/// snapshot has then undone it, unless this node's ring is outdated, which makes the conditional write fail.
+fn unlisted_closing(group: &Group, spec: &ShardSpec) -> Option<Epoch> {
+    let header = group.replica()?.machine.header();
+    let is_unlisted = header.is_closed && spec.group.phase == Phase::Active && spec.group.since <= header.closing;
+    is_unlisted.then_some(header.closing)
 }
 
 async fn create(groups: &[Arc<Group>], mut specs: Vec<ShardSpec>) -> Option<Vec<ShardSpec>> {

@@ -65,10 +65,14 @@ impl Drive {
 
     /// A store that has only just joined has none.
     pub fn has_ring(&self) -> bool {
+        self.cached_ring().is_some()
+    }
+
+    pub fn cached_ring(&self) -> Option<Vec<u8>> {
         // Opening counts as a start.
         let copy = Drive::new().directory;
         copy.restore(&self.directory.snapshot());
-        copy.open(StoreId(0)).load_ring().is_some()
+        copy.open(StoreId(0)).load_ring()
     }
 
     pub fn store(&self) -> Option<StoreId> {

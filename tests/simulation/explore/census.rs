@@ -11,6 +11,7 @@ use kv::core::key::Key;
 use kv::storage::{Ranges, Space};
 use kv_checkers::history::durability::Event;
 use kv_checkers::history::{What, WriteId};
+use kv_coordination::registry::decode_membership;
 use kv_core::bucket::BucketSettings;
 use kv_core::recovery::{Losses, ShardId};
 use kv_core::ring::Ring;
@@ -41,15 +42,7 @@ struct Contents {
 }
 
 impl Contents {
-    fn of(drives: impl IntoIterator<Item = Drive>) -> Contents {
-        let mut contents = Contents::default();
-        for drive in drives {
-            contents.add(&drive);
-        }
-        contents
-    }
-
-    fn add(&mut self, drive: &Drive) {
+    fn add(&mut self, drive: &Drive, serving: Option<&BTreeSet<GroupId>>) {
         self.stores.extend(drive.store());
         let durable = drive.disk().snapshot();
         let damage = lock(&drive.damage);
@@ -59,6 +52,9 @@ impl Contents {
             for (key, value) in durable.scan(space, &[], None, usize::MAX).expect("a snapshot is readable") {
                 let group = key.strip_prefix(b"groups/").and_then(|rest| rest.first_chunk().copied());
                 self.groups.extend(group);
+                if group.zip(serving).is_some_and(|(group, serving)| !serving.contains(&group)) {
+                    continue;
+                }
                 if Keyspace::of(space, &key) == Keyspace::Records {
                     // These are the chunks of a snapshot that was never installed, or the log has them too.
                     let checkpoint = [&key[..REPLICA_PREFIX_BYTES], b"c"].concat();
@@ -123,7 +119,7 @@ impl Census {
         if self.plan.exploration.is_none() {
             return fault();
         }
-        let writes_of = |node: &usize| Contents::of([self.machines[*node].data()]).writes;
+        let writes_of = |node: &usize| self.contents([self.machines[*node].data()]).writes;
         let before = Vec::from_iter(nodes.iter().map(writes_of));
         let mut lost = BTreeMap::from_iter(before.iter().flat_map(BTreeMap::clone));
         let result = fault();
@@ -152,7 +148,7 @@ impl Census {
         self.destroy(nodes, || {
             for (node, snapshot) in nodes.iter().zip(snapshots) {
                 let machine = &self.machines[*node];
-                let mut lost = Contents::of([machine.data()]).writes;
+                let mut lost = self.contents([machine.data()]).writes;
                 if !is_declared {
                     lost.extend(self.removed.borrow_mut().remove(node).unwrap_or_default());
                 }
@@ -161,7 +157,7 @@ impl Census {
                 if was_lost && machine.has_joined() {
                     self.record(Event::StoreReturned);
                 }
-                let left = Contents::of([machine.data()]).writes;
+                let left = self.contents([machine.data()]).writes;
                 lost.retain(|write, group| group.is_some() && !left.contains_key(write));
                 let lost = BTreeSet::from_iter(lost.into_keys());
                 undone.extend(lost.iter().copied());
@@ -178,7 +174,7 @@ impl Census {
     /// The store's machine never returns, or an operator has declared its data lost.
     pub fn give_up(&self, store: StoreId) {
         let node = self.machines.iter().position(|machine| machine.data().store() == Some(store));
-        let writes = Contents::of(node.map(|node| self.machines[node].data())).writes.into_keys().collect();
+        let writes = self.contents(node.map(|node| self.machines[node].data())).writes.into_keys().collect();
         self.destroy(node.as_slice(), || self.given_up.borrow_mut().insert(store, writes));
     }
 
@@ -186,7 +182,7 @@ impl Census {
     pub fn give_up_later_writes(&self) {
         for (store, earlier) in self.given_up.borrow().iter() {
             let drives = self.machines.iter().map(|machine| machine.data());
-            let mut later = Contents::of(drives.filter(|drive| drive.store() == Some(*store))).writes;
+            let mut later = self.contents(drives.filter(|drive| drive.store() == Some(*store))).writes;
             let left = self.remaining();
             later.retain(|write, _| !earlier.contains(write) && !left.writes.contains_key(write));
             let writes = later.into_keys().collect();
@@ -204,7 +200,29 @@ impl Census {
 
     fn remaining(&self) -> Contents {
         let drives = self.machines.iter().map(|machine| machine.data());
-        Contents::of(drives.filter(|drive| drive.store().is_some_and(|store| !self.is_given_up(store))))
+        self.contents(drives.filter(|drive| drive.store().is_some_and(|store| !self.is_given_up(store))))
+    }
+
+    fn contents(&self, drives: impl IntoIterator<Item = Drive>) -> Contents {
+        let serving = self.serving_groups();
+        let mut contents = Contents::default();
+        for drive in drives {
+            contents.add(&drive, serving.as_ref());
+        }
+        contents
+    }
+
+    /// `None` if all groups count. No shard can continue from the other groups of a resharding, which are its new
+    /// shards before the swap or after a cancellation, and the former ones afterwards.
+    fn serving_groups(&self) -> Option<BTreeSet<GroupId>> {
+        if !self.plan.has_resharding {
+            return None;
+        }
+        let cached = self.machines.iter().filter_map(|machine| machine.data().cached_ring());
+        let memberships = cached.filter_map(|content| Some(decode_membership(&content).ok()?.0));
+        let newest = memberships.max_by_key(|membership| membership.epoch)?;
+        let shards = newest.buckets.groups().values().flat_map(|shards| shards.iter());
+        Some(shards.map(|shard| shard.group.id.to_be_bytes()).collect())
     }
 
     /// Records which of the writes so far an operator gives up.

@@ -131,6 +131,13 @@ const ONCE_FAILED: &[u64] = &[
     1799157801643, // The harness counted a forgotten store that had returned from a snapshot as a healthy node.
 ];
 
+/// These failed with `KV_SIM_RESHARD`, and always reshard.
+const FAILED_WITH_RESHARDING: &[u64] = &[
+    1799170015027, // A shard stayed sealed after the only voter had returned to a snapshot from before the seal.
+    1799170015031, // The harness counted a new shard as a copy before its swap.
+    1799170015067, // Likewise, and it took the loss of that shard for the loss of the one that served.
+];
+
 /// The parts run in parallel, and in rotation in CI.
 macro_rules! once_failed_tests {
     ($($name:ident),*) => {
@@ -138,7 +145,7 @@ macro_rules! once_failed_tests {
         $(#[test]
         fn $name() {
             let part = PARTS.iter().position(|name| *name == stringify!($name)).unwrap();
-            let seeds = super::ONCE_FAILED.iter().copied().skip(part).step_by(PARTS.len());
+            let seeds = super::ONCE_FAILED.iter().chain(super::FAILED_WITH_RESHARDING).copied().skip(part).step_by(PARTS.len());
             super::assert_pass(&Vec::from_iter(seeds));
         })*
     };

@@ -69,7 +69,8 @@ impl Plan {
             return plan;
         }
         let plan = if matches!(seed % 7, 2 | 5) { plan.with_archive() } else { plan };
-        if matches!(seed % 11, 1 | 4 | 7) || number("KV_SIM_RESHARD").is_some() { plan.with_resharding() } else { plan }
+        let is_forced = number("KV_SIM_RESHARD").is_some() || super::FAILED_WITH_RESHARDING.contains(&seed);
+        if matches!(seed % 11, 1 | 4 | 7) || is_forced { plan.with_resharding() } else { plan }
     }
 
     pub fn with_archive(self) -> Plan {
