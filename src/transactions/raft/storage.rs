@@ -425,7 +425,8 @@ impl Checkpointed for Area<Arc<dyn Engine>> {
     }
 
     fn snapshot(&self) -> PageResult<Box<dyn Checkpointed>> {
-        Ok(Box::new(Area { ranges: self.ranges.snapshot().map_err(page_error)?, prefix: self.prefix.clone() }))
+        let ranges = self.ranges.snapshot_without_queues().map_err(page_error)?;
+        Ok(Box::new(Area { ranges, prefix: self.prefix.clone() }))
     }
 }
 
