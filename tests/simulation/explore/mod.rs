@@ -136,6 +136,7 @@ const FAILED_WITH_RESHARDING: &[u64] = &[
     1799170015027, // A shard stayed sealed after the only voter had returned to a snapshot from before the seal.
     1799170015031, // The harness counted a new shard as a copy before its swap.
     1799170015067, // Likewise, and it took the loss of that shard for the loss of the one that served.
+    1799172877228, // The checker left too little time after links that had flapped were trusted again.
 ];
 
 /// The parts run in parallel, and in rotation in CI.

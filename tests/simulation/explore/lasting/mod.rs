@@ -40,9 +40,10 @@ pub const KEY_PREFIX: &str = "lasting";
 const DEADLINE: Duration = Duration::from_secs(30);
 /// Longer than the period of a flapping link, and than a subscriber may go without a message.
 const QUIET_TIME: Duration = Duration::from_secs(12);
-/// How long a link that has flapped may be distrusted, and how long its nodes may need to recover afterwards.
+/// How long a link that has flapped may be distrusted.
 const PROBATION_MAX: Duration = Duration::from_secs(65);
-const AFTER_PROBATION: Duration = Duration::from_secs(8);
+/// A voter with a bad link may become the coordination leader first, and must then notice that link and hand over.
+const AFTER_PROBATION: Duration = Duration::from_secs(12);
 const POLL: Duration = Duration::from_millis(250);
 
 /// The Redis databases of this phase.
