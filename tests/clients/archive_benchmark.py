@@ -32,8 +32,9 @@ def free_ports(count: int) -> list[int]:
 
 
 @contextlib.contextmanager
-def running(command: list[str]) -> Iterator[subprocess.Popen[bytes]]:
-    process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+def running(command: list[str], log: Path = Path(os.devnull)) -> Iterator[subprocess.Popen[bytes]]:
+    with log.open("a") as file:
+        process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=file)
     try:
         yield process
     finally:

@@ -3,6 +3,7 @@
 Three nodes with fsync and a memory budget of 512 MiB get KEYS strings of 100 bytes. The bucket then grows from 1 to 3
 to 12 shards. Meanwhile one client per node runs transactions, and one waits in BLPOP for what they push. With
 `saturate`, redis-benchmark also writes as fast as it can. Before that, a wiped node rebuilds its replica.
+Each step waits until the former shards are deleted, and its longest request includes that time.
 """
 
 import contextlib
@@ -22,6 +23,7 @@ NODES = 3
 BUDGET_MIB = 512
 PIPELINE = 2000
 TAGS = 64
+REMOVED = "removed the records of a former transactional bucket"
 
 
 def encode(*words: bytes) -> bytes:
@@ -86,23 +88,27 @@ def await_voters(cli: list[str], voters: int) -> None:
         time.sleep(0.1)
 
 
-def grow(cli: list[str], ports: list[int]) -> None:
+def grow(cli: list[str], ports: list[int], log: Path) -> None:
     writers = [Writer(port) for port in ports]
     taken = [0]
     consumer = threading.Thread(target=consume, args=(ports[-1], taken), daemon=True)
     for thread in [*writers, consumer]:
         thread.start()
-    for count in (3, 12):
+    for former, count in ((1, 3), (3, 12)):
         time.sleep(5)
         usual_s = max(writer.longest_s for writer in writers)
         for writer in writers:
             writer.longest_s = 0
+        removals = log.read_text().count(REMOVED) + former * NODES
         began = time.monotonic()
         subprocess.run([*cli, "bucket", "set", "default", f"shards={count}"], stdout=subprocess.DEVNULL, check=True)
         took_s = time.monotonic() - began
-        time.sleep(2)
+        while log.read_text().count(REMOVED) < removals:
+            time.sleep(0.1)
+        deleted_s = time.monotonic() - began - took_s
         longest_s = max(writer.longest_s for writer in writers)
         print(f"to {count} shards: {took_s:.1f} s, longest request {longest_s:.2f} s (before: {usual_s:.2f} s)")
+        print(f"    the former shards were deleted {deleted_s:.1f} s later")
         for writer in writers:
             writer.longest_s = 0
     for writer in writers:
@@ -127,7 +133,8 @@ def main() -> None:
         for index in range(NODES):
             with (directory / f"{index}.toml").open("a") as config:
                 config.write(f"storage = {{ memory_bytes = {BUDGET_MIB << 20} }}\n")
-        servers = [stack.enter_context(running(command)) for command in commands]
+        log = directory / "log"
+        servers = [stack.enter_context(running(command, log)) for command in commands]
         cli = [str(programs / "kv-cli"), "--servers", f"127.0.0.1:{native[0]}"]
         await_voters(cli, NODES)
         subprocess.run([*cli, "cluster", "rate", "--transfer", "10GiB"], stdout=subprocess.DEVNULL, check=True)
@@ -138,7 +145,7 @@ def main() -> None:
         shutil.rmtree(directory / f"data{NODES - 1}")
         await_voters(cli, NODES - 1)
         began = time.monotonic()
-        servers[-1] = stack.enter_context(running([*commands[-1], "--new-disk"]))
+        servers[-1] = stack.enter_context(running([*commands[-1], "--new-disk"], log))
         await_voters(cli, NODES)
         print(f"rebuilding a wiped replica: {time.monotonic() - began:.1f} s")
         subprocess.run([*cli, "cluster", "watch"], stdout=subprocess.DEVNULL, check=False)
@@ -148,7 +155,7 @@ def main() -> None:
             for port in resp:
                 options = f"-p {port} -t set -r {keys} -d 100 -c 16 -P 16 -n 2000000000 -q"
                 stack.enter_context(running(["redis-benchmark", *options.split()]))
-        grow(cli, resp)
+        grow(cli, resp, log)
         print(f"peak memory: {max(peak_mib(server.pid) for server in servers):.0f} MiB of {BUDGET_MIB}")
 
 
