@@ -1,8 +1,19 @@
 # podman build -t kv . && podman run --rm -p 8000:8000 -p 8098:8098 -p 6380:6380 kv
+# After `make dist`, `--build-arg PROGRAMS=dist` takes the programs from its archive instead of compiling them.
+ARG PROGRAMS=build
+
 FROM docker.io/library/rust:1-bookworm AS build
 WORKDIR /kv
 COPY . .
 RUN cargo install --locked --path . --root /usr/local
+
+FROM docker.io/library/debian:bookworm-slim AS dist
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates
+COPY target/dist/kv-*.tar.gz /tmp/kv.tar.gz
+# The second command fails if the programs were built for a newer glibc or another processor.
+RUN tar -xf /tmp/kv.tar.gz -C /usr/local --strip-components=1 && kv-server --version
+
+FROM ${PROGRAMS} AS programs
 
 # A replacement for the redis and valkey images: podman build --target redis -t kv-redis .
 FROM docker.io/library/debian:bookworm-slim AS redis
@@ -17,7 +28,7 @@ RUN groupadd --system --gid 999 redis \
     && ln -s kv-server /usr/local/bin/valkey-server \
     && ln -s /usr/bin/redis-cli /usr/local/bin/redis-cli \
     && ln -s /usr/bin/redis-cli /usr/local/bin/valkey-cli
-COPY --from=build /usr/local/bin/kv-server /usr/local/bin/kv-cli /usr/local/bin/
+COPY --from=programs /usr/local/bin/kv-server /usr/local/bin/kv-cli /usr/local/bin/
 COPY config/redis-entrypoint.sh /usr/local/bin/docker-entrypoint.sh
 ENV KV_PROTECTED_MODE_DEFAULT=no KV_NODE_DIR=/data
 WORKDIR /data
@@ -28,9 +39,9 @@ CMD ["redis-server"]
 
 # The default target.
 FROM docker.io/library/debian:bookworm-slim AS kv
-COPY --from=build /usr/local/bin/kv-server /usr/local/bin/kv-cli /usr/local/bin/
+COPY --from=programs /usr/local/bin/kv-server /usr/local/bin/kv-cli /usr/local/bin/
 # For backups to S3.
-COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=programs /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY config/reference.toml /usr/share/doc/kv/
 # Fixed IDs, so that mounted keys and volumes can be given to this user. A new volume inherits its mount point's owner.
 RUN groupadd --system --gid 999 kv \

@@ -16,7 +16,7 @@ CHAOS_TESTS := chaos::promises_hold chaos::callers_find_another_node chaos::both
 RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --no-deps
 
 .DEFAULT_GOAL := help
-.PHONY: test-large-set
+.PHONY: test-large-set dist test-dist manifests
 .PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all \
 	compat release-check verify fix sim explore chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked \
 	bench-join bench-overload bench-peers bench-size bench-regions bench-instructions bench-plan bench-backup \
@@ -37,6 +37,14 @@ install: ## install the programs with cargo
 
 debian: build ## build a Debian package with the programs, systemd units, completions and manual pages
 	config/debian.sh $(BIN) $(TARGET)/debian
+
+dist: build ## write an archive of the programs, the Debian package and their checksums to target/dist
+	config/dist.sh $(BIN) $(TARGET)/dist
+
+manifests: ## render the Helm chart's defaults to config/kubernetes.yaml; needs helm
+	text=$$(helm template kv config/chart) && printf '%s\n' \
+		'# `make manifests` renders this from config/chart. See docs/operations/containers.md.' "$$text" \
+		>config/kubernetes.yaml
 
 cluster: server ## run three nodes in the foreground until Ctrl-C; QUICK=1 builds faster, without optimization
 ifdef QUICK
@@ -66,6 +74,9 @@ test-large-set:
 
 test-console: server ## lint and type-check the web console, and test it in Chromium; needs npm
 	tests/console/run.sh $(SERVER_BIN)
+
+test-dist: dist ## serve a write from the archive, the package and `cargo install`; needs root and debootstrap
+	tests/dist.sh $(TARGET)/dist
 
 compat: ## build the previous release from git history, and test its Rust API, its data and an upgrade from it
 	tests/compat.sh $(if $(ALL),all)

@@ -9,22 +9,10 @@ root=$(mktemp -d)
 trap 'rm -rf "$root"' EXIT
 chmod 755 "$root"
 
-install -Dt "$root/usr/bin" "$bin"/kv-{server,cli,bench}
-install -d "$root/lib/systemd/system"
-for unit in config/systemd/*; do
-    sed 's|/usr/local/bin/|/usr/bin/|' "$unit" >"$root/lib/systemd/system/${unit##*/}"
-done
-# Same layout as the repository, so that relative links work.
-install -Dm644 -t "$root/usr/share/doc/kv" README.md
-find docs -type f -exec install -Dm644 {} "$root/usr/share/doc/kv/{}" \;
-install -Dm644 -t "$root/usr/share/doc/kv/config" config/{reference.toml,grafana.json,*.yaml,haproxy.cfg}
-install -Dm644 LICENSE-MIT "$root/usr/share/doc/kv/copyright"
-install -d "$root"/usr/share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d,man/man1}
-"$bin/kv-cli" completions bash >"$root/usr/share/bash-completion/completions/kv-cli"
-"$bin/kv-cli" completions zsh >"$root/usr/share/zsh/vendor-completions/_kv-cli"
-"$bin/kv-cli" completions fish >"$root/usr/share/fish/vendor_completions.d/kv-cli.fish"
-"$bin/kv-cli" man "$root/usr/share/man/man1"
-gzip -9n "$root"/usr/share/man/man1/*
+config/stage.sh "$bin" /usr "$root/usr"
+# Debian 12 keeps units in /lib.
+mv "$root/usr/lib" "$root/lib"
+install -m644 LICENSE-MIT "$root/usr/share/doc/kv/copyright"
 
 # Find the shared library dependencies.
 mkdir -p "$root/debian" "$root/DEBIAN"
@@ -42,9 +30,11 @@ Recommends: ca-certificates
 Suggests: age, redis-tools
 Section: database
 Priority: optional
-Description: Dynamo-style replicated key-value store
- KV partitions keys by consistent hashing and replicates them with tunable
- quorums. The systemd unit kv@NAME runs the node of /etc/kv/NAME.toml.
+Description: Redis-compatible, replicated key-value store
+ KV keeps its data on disk, and replicates it across equal nodes with tunable
+ quorums.
+ .
+ The systemd unit kv@NAME runs the node of /etc/kv/NAME.toml.
 END
 install -m755 -t "$root/DEBIAN" config/debian/{postinst,prerm,postrm}
 mkdir -p "$folder"

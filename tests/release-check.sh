@@ -12,6 +12,7 @@ steps=(
     'compat::compat ALL=1'
     'tests::test-clients test ALL=1 KV_SKIPPED_SUITE=/simulation-' # the step sim runs all of those
     'console:npm chromium redis-cli:test-console'
+    'dist:debootstrap dpkg-shlibdeps ip:test-dist'
     'explore::explore'
     'chaos::chaos'
     'chaos-transactional::chaos TRANSACTIONAL=1'
@@ -35,6 +36,7 @@ require_commit() {
 # .ci/run installs these.
 for pair in KV_NEWER_REDIS=newer-redis/bin/redis-server KV_REDIS_8=redis-8/bin/redis-server \
     KV_OLDER_REDIS=older-redis/bin/redis-server KV_VALKEY=valkey/bin/valkey-server KV_MINIO=minio/bin/minio \
+    KV_KUBERNETES=kubernetes/bin \
     KV_RELEASED_BIN=released-bin/d906957 KV_OLDER_BIN=released-bin/88a9931 KV_OLDEST_BIN=released-bin/3d486cb; do
     [[ -v ${pair%=*} || ! -e $target/${pair#*=} ]] || export "${pair%=*}=$target/${pair#*=}"
 done
