@@ -1,5 +1,17 @@
-# Three nodes with TLS. Create the Secret kv-tls and set the image first; see docs/operations/containers.md.
-
+# `make manifests` renders this from config/chart. See docs/operations/containers.md.
+---
+# Source: kv/templates/nodes.yaml
+# Quorums of two out of three replicas tolerate one missing node.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: kv
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: kv}
+---
+# Source: kv/templates/services.yaml
 # Gives each pod the name POD.kv-peers.NAMESPACE.svc.
 apiVersion: v1
 kind: Service
@@ -13,6 +25,7 @@ spec:
   ports:
     - {name: native, port: 8000}
 ---
+# Source: kv/templates/services.yaml
 # For applications. It routes only to nodes that are ready.
 apiVersion: v1
 kind: Service
@@ -24,17 +37,9 @@ spec:
     - {name: native, port: 8000}
     - {name: http, port: 8098}
     - {name: resp, port: 6380}
+
 ---
-# Quorums of two out of three replicas tolerate one missing node.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: kv
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: kv}
----
+# Source: kv/templates/nodes.yaml
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -54,19 +59,19 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # A node drains requests and flushes its writes. Killing it earlier loses nothing, but slows the next start.
-      terminationGracePeriodSeconds: 300
       securityContext:
         runAsNonRoot: true
         runAsUser: 999
         runAsGroup: 999
-        # Makes the data volume writable and the Secret readable for that user.
+        # Makes the volumes and Secrets accessible to that user.
         fsGroup: 999
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      # A node drains requests and flushes its writes. Killing it earlier loses nothing, but slows the next start.
+      terminationGracePeriodSeconds: 300
       affinity:
-        # In production, require this instead of preferring it.
         podAntiAffinity:
+          # In production, require this instead of preferring it.
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
@@ -75,7 +80,12 @@ spec:
                   matchLabels: {app.kubernetes.io/name: kv}
       containers:
         - name: kv
-          image: registry.example.com/kv:latest
+          image: "registry.example.com/kv:latest"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
           # Replaces the image's default arguments, which start a development node.
           command: [kv-server]
           env:
@@ -87,7 +97,7 @@ spec:
                 fieldRef: {fieldPath: metadata.namespace}
             - {name: DOMAIN, value: "kv-peers.$(NAMESPACE).svc"}
             - {name: KV_CLUSTER_NAME, value: kv}
-            # These three create the cluster. Further pods join through them, so the list never changes.
+            # These create the cluster. Further pods join through them.
             - {name: KV_NODES, value: "1|kv-0.$(DOMAIN):8000,2|kv-1.$(DOMAIN):8000,3|kv-2.$(DOMAIN):8000"}
             - {name: KV_ID_FROM_HOSTNAME, value: "true"}
             - {name: KV_ADVERTISE, value: "$(POD).$(DOMAIN):8000"}
@@ -134,11 +144,6 @@ spec:
             requests: {cpu: 500m, memory: 2Gi}
             # Without a limit, a node would size its caches by the memory of the host.
             limits: {memory: 2Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
           volumeMounts:
             - {name: data, mountPath: /var/lib/kv}
             # Without subPath, so that the node sees renewed certificates.
@@ -146,7 +151,7 @@ spec:
       volumes:
         - name: tls
           secret:
-            secretName: kv-tls
+            secretName: "kv-tls"
             defaultMode: 288 # 0440
   volumeClaimTemplates:
     - metadata:
@@ -155,8 +160,10 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 10Gi}
+
 ---
-# Create its two Secrets, and then set `suspend: false`; see "Schedule" in docs/operations/backup.md.
+# Source: kv/templates/backup.yaml
+# It needs two Secrets and `suspend: false`; see "Schedule" in docs/operations/backup.md.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -187,28 +194,30 @@ spec:
             runAsNonRoot: true
             runAsUser: 999
             runAsGroup: 999
+            # Makes the volumes and Secrets accessible to that user.
             fsGroup: 999
+            fsGroupChangePolicy: OnRootMismatch
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: backup
-              image: registry.example.com/kv:latest
-              command: [kv-cli, backup, $(BACKUP_PLACE), --series, --keep, "28", --key-file, /etc/kv/backup.key]
-              env:
-                - {name: KV_SERVERS, value: "kv:8000"}
-                - {name: KV_TLS, value: /etc/kv/admin.pem}
-              envFrom:
-                - secretRef: {name: kv-backup-env}
-              resources:
-                requests: {cpu: 500m, memory: 256Mi}
+              image: "registry.example.com/kv:latest"
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true
                 capabilities:
                   drop: [ALL]
+              command: [kv-cli, backup, $(BACKUP_PLACE), --series, --keep, "28", --key-file, /etc/kv/backup.key]
+              env:
+                - {name: KV_SERVERS, value: "kv:8000"}
+                - {name: KV_TLS, value: /etc/kv/admin.pem}
+              envFrom:
+                - secretRef: {name: "kv-backup-env"}
+              resources:
+                requests: {cpu: 500m, memory: 256Mi}
               volumeMounts:
                 - {name: keys, mountPath: /etc/kv, readOnly: true}
           volumes:
             - name: keys
               secret:
-                secretName: kv-backup-keys
+                secretName: "kv-backup-keys"
                 defaultMode: 288 # 0440

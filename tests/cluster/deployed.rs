@@ -2,6 +2,7 @@
 //!
 //! Commands, variables, mounts and probes are read from those files. Only port numbers and mount points are replaced.
 
+mod chart;
 mod compose;
 mod debian;
 mod haproxy;

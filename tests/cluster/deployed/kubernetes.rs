@@ -11,17 +11,19 @@ use super::network::{Container, Network};
 use super::{linked, list, probe, text, texts};
 
 const NAMESPACE: &str = "shop";
-const ISSUE: [&str; 6] = ["kv-cli", "certs", "--cluster-name", "kv", "--node", "kv"];
+/// The value of every key of a Secret that a variable refers to.
+pub const PASSWORD: &str = r##"a'b"c\d=#"##;
+pub const ISSUE: [&str; 6] = ["kv-cli", "certs", "--cluster-name", "kv", "--node", "kv"];
 
 /// The StatefulSet.
-struct Set<'a>(&'a Value);
+pub struct Set<'a>(pub &'a Value);
 
 impl Set<'_> {
     fn container(&self) -> &Value {
         &self.0["spec"]["template"]["spec"]["containers"][0]
     }
 
-    fn pod(&self, network: &Network, ordinal: usize, host: usize) -> Container {
+    pub fn pod(&self, network: &Network, ordinal: usize, host: usize) -> Container {
         let name = format!("{}-{ordinal}", text(&self.0["metadata"]["name"]));
         // What the Service `kv` adds if service links are enabled.
         let mut environment = BTreeMap::from(
@@ -32,6 +34,7 @@ impl Set<'_> {
             let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
                 Some("metadata.name") => name.clone(),
                 Some("metadata.namespace") => NAMESPACE.into(),
+                _ if variable["valueFrom"]["secretKeyRef"].is_object() => PASSWORD.into(),
                 _ => environment.iter().fold(text(&variable["value"]).to_string(), |value, (earlier, its)| {
                     value.replace(&format!("$({earlier})"), its)
                 }),
@@ -45,18 +48,18 @@ impl Set<'_> {
         Container { environment, mounts: mounts.collect(), ..network.container(&name, host) }
     }
 
-    fn start(&self, network: &mut Network, pod: &Container) {
+    pub fn start(&self, network: &mut Network, pod: &Container) {
         network.start(pod, &[texts(&self.container()["command"]), texts(&self.container()["args"])].concat());
     }
 
-    fn publish(&self, network: &Network, pods: &[Container], delay_ms: u32) {
+    pub fn publish(&self, network: &Network, pods: &[Container], delay_ms: u32) {
         let domain = format!("{}.{NAMESPACE}.svc", text(&self.0["spec"]["serviceName"]));
         let records: Vec<_> = pods.iter().map(|pod| (format!("{}.{domain}", pod.name), pod.ip.clone())).collect();
         network.publish("hosts", &records, delay_ms);
     }
 
     /// Waits until a probe returns `status`.
-    async fn probe(&self, pod: &Container, name: &str, status: u16) {
+    pub async fn probe(&self, pod: &Container, name: &str, status: u16) {
         let get = &self.container()[name]["httpGet"];
         let port = list(&self.container()["ports"]).iter().find(|port| port["name"] == get["port"]).unwrap();
         let address = format!("{}:{}", pod.ip, port["containerPort"]);
@@ -65,7 +68,7 @@ impl Set<'_> {
     }
 
     /// Updates the Secret's volume as the kubelet does: the files link into a directory whose link is swapped.
-    fn project(&self, network: &Network, version: &str, files: &[(&str, &str)]) {
+    pub fn project(&self, network: &Network, version: &str, files: &[(&str, &str)]) {
         let mode = self.0["spec"]["template"]["spec"]["volumes"][0]["secret"]["defaultMode"].as_u64().unwrap();
         assert_eq!(mode, 0o440);
         let secret = network.path("secret");

@@ -80,7 +80,11 @@ impl Network {
 
     /// A file in `config/`, with free ports.
     pub fn shipped(&self, name: &str) -> String {
-        let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("config").join(name)).unwrap();
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config").join(name);
+        self.with_free_ports(&fs::read_to_string(path).unwrap())
+    }
+
+    pub fn with_free_ports(&self, text: &str) -> String {
         let runs = text.as_bytes().chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit());
         let replace = |run: &str| PORTS.iter().position(|port| *port == run).map(|i| self.ports[i].to_string());
         runs.map(|run| str::from_utf8(run).unwrap()).map(|run| replace(run).unwrap_or_else(|| run.into())).collect()
@@ -88,6 +92,11 @@ impl Network {
 
     /// The documents of a YAML file in `config/`. `None` if the test was skipped.
     pub fn documents(&self, name: &str) -> Option<Vec<Value>> {
+        Network::parse(&self.shipped(name))
+    }
+
+    /// `None` if the test was skipped.
+    pub fn parse(yaml: &str) -> Option<Vec<Value>> {
         let script = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.stdin))))";
         let has_yaml = |python: &&str| {
             Command::new(python).args(["-c", "import yaml"]).output().is_ok_and(|ran| ran.status.success())
@@ -98,7 +107,7 @@ impl Network {
         };
         let mut command = Command::new(python);
         let mut child = command.args(["-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        child.stdin.take().unwrap().write_all(self.shipped(name).as_bytes()).unwrap();
+        child.stdin.take().unwrap().write_all(yaml.as_bytes()).unwrap();
         Some(serde_json::from_slice(&child.wait_with_output().unwrap().stdout).expect("valid YAML"))
     }
 

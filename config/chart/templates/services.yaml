@@ -1,0 +1,28 @@
+{{- $name := .Release.Name -}}
+{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$" $name) }}
+{{- fail "the release's name must be a DNS label of up to 40 characters that starts with a letter" }}
+{{- end -}}
+# Gives each pod the name POD.{{ $name }}-peers.NAMESPACE.svc.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-peers
+spec:
+  clusterIP: None
+  # A node becomes ready only after it has reached its peers by these names.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: {{ $name }}}
+  ports:
+    - {name: native, port: 8000}
+---
+# For applications. It routes only to nodes that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+spec:
+  selector: {app.kubernetes.io/name: {{ $name }}}
+  ports:
+    - {name: native, port: 8000}
+    - {name: http, port: 8098}
+    - {name: resp, port: 6380}
