@@ -28,6 +28,8 @@ struct Server {
     process: Option<Process>,
     directory: TempDir,
     address: String,
+    /// Replaces this build's `kv-server`.
+    program: Option<PathBuf>,
 }
 
 fn free_address() -> String {
@@ -47,7 +49,7 @@ fn output(command: &mut Command) -> Result<String, String> {
 
 impl Server {
     fn new() -> Server {
-        Server { process: None, directory: TempDir::new().unwrap(), address: free_address() }
+        Server { process: None, directory: TempDir::new().unwrap(), address: free_address(), program: None }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -55,7 +57,7 @@ impl Server {
     }
 
     fn command(&self, options: &str) -> Command {
-        let mut command = Cluster::server();
+        let mut command = self.program.as_ref().map_or_else(Cluster::server, Command::new);
         command.args(["redis", "--bind", "127.0.0.1", "--logfile", "log", "--port", port_of(&self.address)]);
         command.args(options.split_whitespace()).current_dir(&self.directory).env_remove("RUST_LOG");
         command

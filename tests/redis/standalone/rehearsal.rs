@@ -1,11 +1,12 @@
-//! Follows the manual from a Redis server to a cluster, and runs a job queue and an index through faults and a restore.
+//! Follows the manual's procedures from a Redis server to a cluster and back, while an application runs a job queue.
 
 use std::cell::Cell;
 use std::fs::{self, File};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kv::testing::free_addresses;
+use kv_test_support::programs::{Process, Release, built};
 use kv_test_support::redis_server;
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::wait::{until, until_ok, until_true};
@@ -21,19 +22,43 @@ const BACKLOG: i64 = 20;
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Adds job `ARGV[1]` and runs the oldest one, unless an earlier attempt has.
-const STEP: &str = "if redis.call('lindex', 'jobs', 0) + 1 == ARGV[1] + 0 then redis.call('lpush', 'jobs', ARGV[1]) \
-                    local job = redis.call('rpop', 'jobs') redis.call('hincrby', 'done:' .. job, 'runs', 1) \
-                    redis.call('hset', 'done:' .. job, 'job', job) end return redis.call('lindex', 'jobs', 0) + 0";
+const STEP: &str = "if redis.call('lindex', '{q}jobs', 0) + 1 == ARGV[1] + 0 then \
+                    redis.call('lpush', '{q}jobs', ARGV[1]) local job = redis.call('rpop', '{q}jobs') \
+                    redis.call('hincrby', '{q}done:' .. job, 'runs', 1) \
+                    redis.call('hset', '{q}done:' .. job, 'job', job) end \
+                    return redis.call('lindex', '{q}jobs', 0) + 0";
 
 struct Application {
     addresses: Vec<String>,
+    login: &'static str,
+    has_index: bool,
     done: i64,
 }
 
 impl Application {
+    /// Fills the queue.
+    async fn start(server: &Server, login: &'static str) -> Application {
+        let mut application = Application { addresses: vec![server.address.clone()], login, has_index: false, done: 0 };
+        let jobs = String::from_iter((1..=BACKLOG).map(|job| format!(" {job}")));
+        assert_eq!(application.ask(&format!("LPUSH {{q}}jobs{jobs}")).await, Reply::Integer(BACKLOG));
+        application
+    }
+
+    async fn create_index(&mut self) {
+        self.ask("FT.CREATE done PREFIX 1 {q}done: SCHEMA job NUMERIC runs NUMERIC").await;
+        self.has_index = true;
+    }
+
+    async fn assert_each_job_ran_once(&mut self) {
+        let sum = "local sum = 0 for job = 1, ARGV[1] + 0 do sum = sum + redis.call('hget', '{q}done:' .. job, 'runs') \
+                   end return sum";
+        assert_eq!(self.ask(&format!("EVAL \"{sum}\" 0 {}", self.done)).await, Reply::Integer(self.done));
+    }
+
     async fn ask(&mut self, command: &str) -> Reply {
         until(command, async || {
-            let ask = async { Redis::dial(&self.addresses[0]).await.ok()?.ask_all(&["AUTH pw", command]).await?.pop() };
+            let ask =
+                async { Redis::dial(&self.addresses[0]).await.ok()?.ask_all(&[self.login, command]).await?.pop() };
             let reply = timeout(CLIENT_TIMEOUT, ask).await.ok().flatten();
             let reply = reply.filter(|reply| !matches!(reply, Reply::Error(_)));
             self.addresses.rotate_left(reply.is_none().into());
@@ -46,8 +71,10 @@ impl Application {
         self.done += 1;
         let newest = self.done + BACKLOG;
         assert_eq!(self.ask(&format!("EVAL \"{STEP}\" 0 {newest}")).await, Reply::Integer(newest));
-        let found = self.ask("FT.SEARCH done @runs:[1] SORTBY job DESC LIMIT 0 1 NOCONTENT").await;
-        assert_eq!(found.to_string(), format!("[{0}, \"done:{0}\"]", self.done));
+        if self.has_index {
+            let found = self.ask("FT.SEARCH done @runs:[1] SORTBY job DESC LIMIT 0 1 NOCONTENT").await;
+            assert_eq!(found.to_string(), format!("[{0}, \"{{q}}done:{0}\"]", self.done));
+        }
     }
 
     async fn work(&mut self) {
@@ -77,9 +104,20 @@ impl Server {
         kill_process(Pid::from_child(&self.process.as_ref().unwrap().0), signal).unwrap();
     }
 
-    async fn restart(&mut self, options: &str) {
+    /// Runs Redis in the server's directory and on its port. `None` if the test was skipped.
+    async fn start_redis(&self, options: &str) -> Option<Process> {
+        let mut program = Command::new("redis-server");
+        program.args(options.split_whitespace()).current_dir(&self.directory);
+        redis_server::spawn(&mut program, &self.address).await
+    }
+
+    async fn stop(&mut self) {
         self.signal(Signal::TERM);
-        assert!(until("the node stops", async || self.process.as_mut()?.0.try_wait().unwrap()).await.success());
+        assert!(until("the server stops", async || self.process.as_mut()?.0.try_wait().unwrap()).await.success());
+    }
+
+    async fn restart(&mut self, options: &str) {
+        self.stop().await;
         self.start(options).await;
     }
 
@@ -107,17 +145,14 @@ impl Server {
 #[tokio::test]
 async fn a_redis_becomes_a_cluster_that_survives_faults_and_a_restore() {
     let mut servers = [Server::new(), Server::new(), Server::new()];
-    let mut program = Command::new("redis-server");
-    program.current_dir(&servers[0].directory);
-    let Some(original) = redis_server::spawn(&mut program, &servers[0].address).await else { return };
-    let jobs = String::from_iter((1..=BACKLOG).map(|job| format!(" {job}")));
-    Redis::connect(&servers[0].address).await.expect(&format!("LPUSH jobs{jobs}; SAVE"), "OK").await;
+    let Some(original) = servers[0].start_redis(OPTIONS).await else { return };
+    let mut application = Application::start(&servers[0], "AUTH pw").await;
+    application.ask("SAVE").await;
     drop(original);
 
     // docs/getting-started/redis-server.md
-    let mut application = Application { addresses: vec![servers[0].address.clone()], done: 0 };
-    let create = "AUTH pw; FT.CREATE done PREFIX 1 done: SCHEMA job NUMERIC runs NUMERIC";
-    servers[0].start(OPTIONS).await.expect(create, "OK").await;
+    servers[0].start(OPTIONS).await;
+    application.create_index().await;
     let native = free_addresses(3).unwrap();
     let options = [0, 1, 2].map(|at| format!("{OPTIONS} --kv-listen {} --kv-join {}", native[at], native.join(" ")));
     application.work_during(servers[0].restart(&format!("{OPTIONS} --kv-listen {}", native[0]))).await;
@@ -166,4 +201,86 @@ async fn a_redis_becomes_a_cluster_that_survives_faults_and_a_restore() {
     application.work().await;
     until_true("the index is built", async || replacement.admin("status").unwrap().contains("ready")).await;
     application.work().await;
+}
+
+#[tokio::test]
+async fn a_redis_with_an_aof_and_users_grows_is_resharded_and_returns() {
+    let options = "--databases 2 --appendonly yes --aclfile users.acl";
+    let users = "user default on >pw ~* &* +@all\nuser app on >secret ~{q}* +@all -@dangerous\n";
+    let mut servers = [Server::new(), Server::new(), Server::new()];
+    servers.iter().for_each(|server| fs::write(server.path("users.acl"), users).unwrap());
+    let Some(original) = servers[0].start_redis(options).await else { return };
+    servers[0].process = Some(original);
+    let mut application = Application::start(&servers[0], "AUTH app secret").await;
+    let sessions = String::from_iter((0..100).map(|number| format!("SET session:{number} {number} EXAT 4100000000; ")));
+    let fill = format!("AUTH pw; {sessions}SELECT 1; XADD events 1-1 a b");
+    Redis::connect(&servers[0].address).await.expect(&fill, "1-1").await;
+    let check = async |application: &mut Application, server: &Server| {
+        application.assert_each_job_ran_once().await;
+        let mut redis = Redis::connect(&server.address).await;
+        redis.expect("AUTH app secret; GET session:7", "-NOPERM").await;
+        redis.expect("FLUSHDB", "-NOPERM").await;
+        redis.expect("AUTH pw; EXPIRETIME session:7", "4100000000").await;
+        redis.expect("DBSIZE", &(101 + application.done).to_string()).await;
+        redis.expect("SELECT 1; XLEN events", "1").await;
+    };
+    application.work().await;
+
+    // docs/getting-started/redis-server.md
+    let native = free_addresses(3).unwrap();
+    application.work_during(servers[0].restart(&format!("{options} --kv-listen {}", native[0]))).await;
+    check(&mut application, &servers[0]).await;
+    for index in [1, 2] {
+        servers[index].copy_certificates(&servers[0]);
+        let joining = format!("{options} --kv-listen {} --kv-join {}", native[index], native.join(" "));
+        application.work_during(servers[index].start(&joining)).await;
+    }
+    let spawn_admin = |arguments: &str| {
+        let mut command = Command::new(built("kv-cli"));
+        command.args(["--node-dir", "."]).args(arguments.split(' ')).current_dir(&servers[0].directory);
+        Process(command.stdout(Stdio::null()).spawn().unwrap())
+    };
+    // docs/concepts/shards.md
+    for arguments in ["cluster grow --yes", "bucket set default shards=3"] {
+        let mut command = spawn_admin(arguments);
+        let succeed = async { assert!(until(arguments, async || command.0.try_wait().unwrap()).await.success()) };
+        application.work_during(succeed).await;
+        check(&mut application, &servers[2]).await;
+    }
+
+    // docs/operations/point-in-time.md
+    let archiver = spawn_admin("backup archive --follow");
+    let has_window = async || servers[0].admin("status").is_ok_and(|status| status.contains("window of"));
+    application.work_during(until_true("the archive has a window", has_window)).await;
+    Redis::connect(&servers[1].address).await.expect("AUTH pw; FLUSHALL; DBSIZE", "0").await;
+    servers[0].admin("restore archive --before-flush").unwrap();
+    application.work().await;
+    check(&mut application, &servers[1]).await;
+    drop(archiver);
+
+    // docs/operations/dumps.md
+    let mut redis = Redis::connect(&servers[0].address).await;
+    assert!(redis.ask_all(&["AUTH pw", "SHUTDOWN SAVE"]).await.is_none());
+    assert!(until("the node stops", async || servers[0].process.as_mut()?.0.try_wait().unwrap()).await.success());
+    let _returned = servers[0].start_redis(options).await;
+    application.work().await;
+    check(&mut application, &servers[0]).await;
+}
+
+#[tokio::test]
+async fn a_single_node_of_the_previous_release_is_upgraded_under_load() {
+    let Some(program) = Release::PREVIOUS.require("kv-server") else { return };
+    let mut server = Server { program: Some(program), ..Server::new() };
+    server.start(OPTIONS).await;
+    let mut application = Application::start(&server, "AUTH pw").await;
+    application.create_index().await;
+    application.work().await;
+
+    // docs/operations/compatibility.md
+    server.program = None;
+    application.work_during(server.restart(OPTIONS)).await;
+    application.work_during(server.restart(&format!("{OPTIONS} --kv-behavior redis"))).await;
+    application.ask("SAVE").await;
+    assert!(server.path("dump.rdb").exists());
+    application.assert_each_job_ran_once().await;
 }

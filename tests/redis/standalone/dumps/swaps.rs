@@ -88,7 +88,7 @@ impl Swaps {
     }
 
     async fn start_redis(&mut self, program: &str, options: &str) -> Redis {
-        let Server { address, directory, process } = &mut self.server;
+        let Server { address, directory, process, .. } = &mut self.server;
         let mut command = Command::new(program);
         command.args(["--bind", "127.0.0.1", "--port", port_of(address)]).args(options.split(' '));
         *process = Some(Process(command.current_dir(directory).stdout(Stdio::null()).spawn().unwrap()));
