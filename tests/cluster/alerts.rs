@@ -29,6 +29,7 @@ fn every_rule_uses_real_metrics_and_passes_its_test() {
     }
     for alert in RULES.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
         assert!(fs::read_to_string(TESTS).unwrap().contains(&format!("alertname=\"{alert}\"")), "{alert}");
+        assert!(include_str!("../../docs/operations/monitoring.md").contains(&format!("`{alert}`")), "{alert}");
     }
     if is_installed("promtool") {
         let (code, stdout, stderr) = run(Command::new("promtool").args(["test", "rules", TESTS]));

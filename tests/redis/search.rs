@@ -264,7 +264,7 @@ async fn the_langgraph_example_of_the_manual_works() {
     let Some(libraries) = libraries() else { return };
     let nodes = Nodes::start_single_transactional().await;
     let (_, rest) = include_str!("../../docs/reference/search.md").split_once("```python").unwrap();
-    let (before, after) = rest.split_once("```").unwrap().0.split_once("127.0.0.1:6380/4").unwrap();
+    let (before, after) = rest.split_once("```").unwrap().0.split_once("127.0.0.1:6380/6").unwrap();
     let mut python = command("python3", &libraries);
     python.env("PYTHONPATH", libraries.join("langgraph")).env("LANGSMITH_TRACING", "false");
     let output = python.args(["-c", &[before, nodes.address(1), after].concat()]).output().unwrap();

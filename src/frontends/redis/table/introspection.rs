@@ -164,6 +164,11 @@ mod tests {
         if command.subcommands().is_empty() { std::slice::from_ref(command) } else { command.subcommands() }
     }
 
+    /// The manual has a page or a section that says what the notes of these commands say.
+    const DESCRIBED_ELSEWHERE: &str = "wait waitaof monitor info slowlog script acl sentinel cluster role readonly \
+                                       auth save bgsave bgrewriteaof lastsave shutdown sync replicaof slaveof exec \
+                                       watch eval";
+
     /// Each distinct value of `property`, with the names of the commands that have it.
     fn names_by<'a>(
         commands: impl Iterator<Item = &'a Command>,
@@ -202,7 +207,8 @@ mod tests {
         let mut general = String::from("| Commands | Note |\n|---|---|\n");
         let mut non_transactional = String::from("| Commands | In an ordinary or merging bucket |\n|---|---|\n");
         let (own, standard): (Vec<&Command>, Vec<&Command>) = all().partition(|each| each.name.starts_with("kv."));
-        for (note, names) in names_by(standard.into_iter(), |command| command.note) {
+        let noted = standard.into_iter().filter(|command| !DESCRIBED_ELSEWHERE.split(' ').any(|it| it == command.name));
+        for (note, names) in names_by(noted, |command| command.note) {
             if !note.is_empty() {
                 let table = if holds_in_every_bucket(note) { &mut general } else { &mut non_transactional };
                 *table += &format!("| {names} | {note} |\n");
