@@ -214,6 +214,22 @@ async fn a_dump_outlives_a_loss_of_its_writes() {
 }
 
 #[tokio::test]
+async fn a_resharding_is_no_loss_but_a_return_to_the_former_shards_is() {
+    let mut server = Server::new();
+    server.start(OPTIONS).await.expect("SET a old; SAVE", "OK").await;
+    server.run("cp", "-a dump.kv/data older").unwrap();
+    server.admin("bucket set default shards=2").unwrap();
+    Redis::connect(&server.address).await.expect("SET a new; SAVE", "OK").await;
+    assert!(server.shut_down("SHUTDOWN").await);
+    assert!(!server.path("dump.rdb.before-loss").exists());
+
+    fs::remove_dir_all(server.path("dump.kv/data")).unwrap();
+    fs::rename(server.path("older"), server.path("dump.kv/data")).unwrap();
+    server.start(OPTIONS).await;
+    assert!(server.path("dump.rdb.before-loss").exists());
+}
+
+#[tokio::test]
 async fn a_dump_outlives_a_loss_of_its_functions() {
     let mut server = Server::new();
     let library = "#!lua name=library\nredis.register_function('f', function() return 1 end)";

@@ -4,6 +4,7 @@
 //! best copy of those writes, and the next save must not replace it.
 
 use kv_core::database::database_of;
+use kv_core::id::Epoch;
 use kv_core::shard::Shard;
 use kv_node::NodeHandle;
 use kv_transactions::{Group, Transactions};
@@ -24,6 +25,29 @@ struct GroupState {
     generation: u32,
     /// Zero if the node does not know it.
     version: u64,
+    /// `None` in the record of an older release.
+    #[serde(default)]
+    layout: Option<Layout>,
+}
+
+/// The shards of a group's database.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Layout {
+    database: u32,
+    shards: usize,
+    /// The ring epoch that began the group's phase.
+    since: Epoch,
+}
+
+impl GroupState {
+    /// Whether a resharding has copied this group's keys to `current`, which have lost nothing since.
+    fn is_resharded_to(&self, current: &[GroupState]) -> bool {
+        let Some(former) = self.layout else { return false };
+        let layouts = current.iter().filter_map(|group| Some((group.layout?, group.generation)));
+        let shards = Vec::from_iter(layouts.filter(|(layout, _)| layout.database == former.database));
+        shards.len() > former.shards
+            && shards.iter().all(|(layout, generation)| layout.since > former.since && *generation == 0)
+    }
 }
 
 impl Lineage {
@@ -40,7 +64,9 @@ impl Lineage {
         let mut current = read_groups(node, |group| Some(group.initial_version().unwrap_or(u64::MAX)));
         current.sort_unstable_by_key(|group| group.id);
         self.groups.iter().any(|saved| {
-            let Ok(index) = current.binary_search_by_key(&saved.id, |group| group.id) else { return true };
+            let Ok(index) = current.binary_search_by_key(&saved.id, |group| group.id) else {
+                return !saved.is_resharded_to(&current);
+            };
             let is_older = !self.is_of_this_run && current[index].version < saved.version;
             // A recovery that may lose writes starts a new generation.
             is_older || current[index].generation != saved.generation
@@ -52,13 +78,12 @@ fn read_groups(node: &NodeHandle, version_of: impl Fn(&Group) -> Option<u64>) ->
     let view = node.ring.load();
     let mut states = vec![];
     for (bucket, specs) in view.buckets.groups() {
-        if database_of(bucket.as_bytes()).is_none() {
-            continue;
-        }
+        let Some(database) = database_of(bucket.as_bytes()) else { continue };
         for (shard, spec) in Shard::all(specs).zip(specs) {
             let group = Transactions::of(node).and_then(|all| all.group(bucket.as_bytes(), shard));
             let version = group.ok().and_then(|group| version_of(&group)).unwrap_or(0);
-            states.push(GroupState { id: spec.group.id, generation: spec.group.generation, version });
+            let layout = Some(Layout { database, shards: specs.len(), since: spec.group.since });
+            states.push(GroupState { id: spec.group.id, generation: spec.group.generation, version, layout });
         }
     }
     states

@@ -200,7 +200,7 @@ impl Writer {
                 fs::rename(path, &kept).map_err(in_file(path))?;
                 log::warn!(
                     "the store may have lost writes that its last save has, so that file is now {}. To add its keys, \
-                     run `kv-cli import` on it",
+                     run `kv-cli import --skip-existing` on it",
                     kept.display()
                 );
             }
