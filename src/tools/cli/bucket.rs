@@ -176,9 +176,12 @@ impl Set {
         // The properties of the first release only set the defaults of requests.
         let sets_mode =
             self.properties.iter().any(|(name, _)| Property::named(name).is_ok_and(|known| known.since > 1));
-        let properties = reshard(&client, &name, self.properties, self.force, output).await?;
-        let set = TreeRequest::SetBucket { bucket: name.clone(), properties };
-        let TreeAnswer::BucketSet { epoch, replication, bucket } = client.tree(set).await? else {
+        let (properties, is_resharded) = reshard(&client, &name, self.properties, self.force, output).await?;
+        let answer = client.tree(TreeRequest::SetBucket { bucket: name.clone(), properties }).await;
+        if is_resharded && answer.is_err() {
+            note("note: the bucket has its new shards, but its properties cannot be shown");
+        }
+        let TreeAnswer::BucketSet { epoch, replication, bucket } = answer? else {
             return Err(CliError::unexpected_response());
         };
         if sets_mode {
@@ -192,20 +195,21 @@ impl Set {
     }
 }
 
-/// Copies a bucket with keys to the new number of shards, if the properties have one. Returns what is left to set.
+/// Copies a bucket with keys to the new number of shards, if the properties have one. Returns what is left to set,
+/// and whether the shards were swapped.
 async fn reshard(
     client: &Client,
     bucket: &str,
     properties: Vec<(String, String)>,
     is_forced: bool,
     output: &mut Output,
-) -> Result<Vec<(String, String)>, CliError> {
+) -> Result<(Vec<(String, String)>, bool), CliError> {
     let (shards, others): (Vec<_>, Vec<_>) = properties.iter().cloned().partition(|(name, _)| name == "shards");
     let becomes_ordinary = others.iter().any(|(name, value)| name == "transactions" && value == "false");
     let count = shards.last().and_then(|(_, value)| value.parse().ok());
     let count = count.filter(|count| (1..=SHARDS_MAX).contains(count) && !becomes_ordinary);
-    let Some(count) = count else { return Ok(properties) };
-    let Some(growth) = Growth::find(client, bucket, count, is_forced).await? else { return Ok(properties) };
+    let Some(count) = count else { return Ok((properties, false)) };
+    let Some(growth) = Growth::find(client, bucket, count, is_forced).await? else { return Ok((properties, false)) };
     let running = growth.check().await?;
     if !others.is_empty() {
         client.tree(TreeRequest::SetBucket { bucket: bucket.into(), properties: others }).await?;
@@ -213,7 +217,7 @@ async fn reshard(
     let began = if let Some(began) = running { began } else { growth.start(output).await? };
     growth.watch(began).await?;
     // Setting the present number changes nothing, and returns all properties.
-    Ok(shards)
+    Ok((shards, true))
 }
 
 /// Corrects a likely mistake in the name of a bucket.
