@@ -206,7 +206,8 @@ spec:
                 readOnlyRootFilesystem: true
                 capabilities:
                   drop: [ALL]
-              command: [kv-cli, backup, $(BACKUP_PLACE), --series, --keep, "28", --key-file, /etc/kv/backup.key]
+              command:
+                [kv-cli, backup, $(BACKUP_PLACE), --series, --keep, "28", --key-file, /etc/kv/backup.key]
               env:
                 - {name: KV_SERVERS, value: "kv:8000"}
                 - {name: KV_TLS, value: /etc/kv/admin.pem}

@@ -39,7 +39,8 @@ password:
 # Whether a new cluster makes every Redis database transactional. A later change has no effect.
 transactionalDatabases: true
 
-# Any other keys of config/reference.toml, such as {storage.sync: interval}.
+# Any other keys of config/reference.toml, such as {storage.sync: interval}. At most three nodes create the
+# cluster, so `replication` cannot exceed 3 here.
 settings: {}
 
 backup:

@@ -12,7 +12,7 @@
 {{- if kindIs "map" $value -}}
 {{ include "kv.settings" (list (print $prefix $key ".") $value) }}
 {{- else }}
-{{ $prefix }}{{ $key }} = {{ toJson $value | replace "$(" "$$(" }}
+{{ $prefix }}{{ $key }} = {{ toJson $value | replace "$" "$$" }}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -54,11 +54,13 @@ securityContext:
 {{- define "kv.backupPod" -}}
 {{- $backup := .Values.backup -}}
 {{- $name := .Release.Name -}}
+{{- $mode := eq $backup.mode "continuous" | ternary "--follow" "--series" -}}
 {{ include "kv.pod" . }}
 containers:
   - name: backup
     {{- include "kv.container" . | nindent 4 }}
-    command: [kv-cli, backup, $(BACKUP_PLACE), {{ eq $backup.mode "continuous" | ternary "--follow" "--series" }}, --keep, "{{ int $backup.keep }}", --key-file, /etc/kv/backup.key]
+    command:
+      [kv-cli, backup, $(BACKUP_PLACE), {{ $mode }}, --keep, "{{ int $backup.keep }}", --key-file, /etc/kv/backup.key]
     env:
       - {name: KV_SERVERS, value: "{{ $name }}:8000"}
       {{- if .Values.tls.enabled }}

@@ -29,6 +29,9 @@ spec:
         password: {name: {{ $secret }}, key: password}
       {{- end }}
 {{- with .Values.monitoring.rules }}
+{{- if not (hasKey (fromYaml .) "groups") }}
+{{- fail "monitoring.rules must be the text of a rule file: pass --set-file monitoring.rules=config/alerts.yaml" }}
+{{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

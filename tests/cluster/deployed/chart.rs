@@ -1,4 +1,4 @@
-//! The Helm chart in `config/chart`. `KV_KUBERNETES` is the directory of `helm`, `kubectl`, `kube-apiserver` and `etcd`.
+//! The Helm chart in `config/chart`. `KV_KUBERNETES` has `helm`, `kubectl`, `kube-apiserver` and `etcd`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -135,6 +135,7 @@ fn mistaken_values_are_refused() {
         ("memory=512m", "memory"),
         ("backup.mode=daily", "mode"),
         ("password=secret", "password"),
+        ("monitoring.enabled=true,monitoring.rules=config/alerts.yaml", "--set-file"),
         ("password.secretName=password,tls.enabled=false", "needs tls.enabled"),
     ] {
         assert_contains(&programs.render(values).unwrap_err(), &[error]);
