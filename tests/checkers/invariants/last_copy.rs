@@ -8,7 +8,8 @@
 //!
 //! A copy that a node discarded or quarantined is no excuse. A delete leaves nothing to search the disks for, so it
 //! must last only if the faults hit fewer stores than its quorum. A forced removal can leave fewer copies than
-//! that, which shows when a fault destroys the last copy of a later acknowledged write to the same bucket.
+//! that, which shows when a fault destroys the last copy of a later acknowledged write to the same bucket. An
+//! abandoned history can also lack a delete from before the snapshot's return.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,6 +49,8 @@ struct Writes {
     delete_quorum: Option<usize>,
     /// The puts to the key's bucket that were acknowledged after that delete.
     later_puts: BTreeSet<WriteId>,
+    /// Whether a store has returned to a snapshot since that delete.
+    may_be_rolled_back: bool,
     places: Vec<Place>,
 }
 
@@ -61,7 +64,8 @@ impl Writes {
         }
         if self.may_be_deleted {
             let must_last = self.delete_quorum.is_some_and(|quorum| losses.stores < quorum)
-                && self.later_puts.is_disjoint(&losses.destroyed);
+                && self.later_puts.is_disjoint(&losses.destroyed)
+                && !(losses.is_history_abandoned && self.may_be_rolled_back);
             return values.first().filter(|_| must_last).map(|value| format!("{value} was deleted, but is read"));
         }
         // An overwrite of unknown outcome may have replaced all copies of the acknowledged value.
@@ -107,7 +111,12 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
                 losses.destroyed.extend(writes);
                 losses.without_replicas.extend(without_replicas);
             }
-            Event::RolledBack(writes) => losses.rolled_back.extend(writes),
+            Event::RolledBack(writes) => {
+                losses.rolled_back.extend(writes);
+                for writes in keys.values_mut() {
+                    writes.may_be_rolled_back |= writes.may_be_deleted;
+                }
+            }
             Event::StoreReturned => losses.without_replicas.clear(),
             Event::HistoryAbandoned => losses.is_history_abandoned = true,
             Event::LossAccepted(writes) => losses.accepted.extend(writes),

@@ -154,7 +154,8 @@ impl Census {
                 }
                 let was_lost = machine.lacks_disk();
                 machine.drive.restore(snapshot);
-                if was_lost && machine.has_joined() {
+                // With a resharding, the snapshot can also be from before the group that has lost its replicas.
+                if (was_lost || self.plan.has_resharding) && machine.has_joined() {
                     self.record(Event::StoreReturned);
                 }
                 let left = self.contents([machine.data()]).writes;

@@ -23,7 +23,8 @@ const KEYS: usize = 24;
 const REDIRECTIONS_MAX: usize = 4;
 const BETWEEN_PRIMARIES: Duration = Duration::from_millis(700);
 const SCAN_RETRY_TIME: Duration = Duration::from_secs(6);
-const PATIENCE: Duration = Duration::from_secs(40);
+/// A leader hands over only along a trusted link, and a link that has flapped is trusted after up to a minute.
+const PATIENCE: Duration = Duration::from_secs(80);
 
 pub fn bucket() -> BucketSettings {
     let limited = BucketSettings { max_bytes: Some(100_000), eviction: Eviction::Lru, ..BucketSettings::default() };

@@ -133,13 +133,14 @@ pub async fn run(nodes: u32, duration: Duration, seed: u64) -> Result<(), String
 }
 
 pub async fn finish(plan: &Plan, recorder: &Recorder) -> Result<(), String> {
-    read_each_replica(plan, async |node| Ok(read(node, true, plan.seed).await?.is_some())).await?;
+    read_each_replica(plan, recorder, async |node| Ok(read(node, true, plan.seed).await?.is_some())).await?;
     check_no_damage(plan, recorder)
 }
 
 /// Calls `read` for every node, until at least one of them has answered.
 pub(super) async fn read_each_replica(
     plan: &Plan,
+    recorder: &Recorder,
     read: impl AsyncFn(u32) -> Result<bool, String>,
 ) -> Result<(), String> {
     let mut attempts = 0..FINAL_READ_ATTEMPTS;
@@ -149,6 +150,10 @@ pub(super) async fn read_each_replica(
         sleep(RETRY_PAUSE).await;
         for node in 1..=plan.node_count() {
             is_readable |= read(node).await?;
+        }
+        // The only copy may be the damaged one.
+        if recorder.counts().contains_key(super::recovery::NEEDS_NEW_CLUSTER) {
+            break;
         }
     }
     Ok(())

@@ -137,6 +137,10 @@ const FAILED_WITH_RESHARDING: &[u64] = &[
     1799170015031, // The harness counted a new shard as a copy before its swap.
     1799170015067, // Likewise, and it took the loss of that shard for the loss of the one that served.
     1799172877228, // The checker left too little time after links that had flapped were trusted again.
+    1799174808489, // The checker required a delete that was part of a reported abandoned history.
+    1799174808676, // The checker expected a handover before a link that had flapped was trusted again.
+    1799174808762, // The harness missed that a snapshot had brought back a shard from before its swap.
+    1799174808789, // The harness read the only copy of a shard, which was damaged.
 ];
 
 /// The parts run in parallel, and in rotation in CI.

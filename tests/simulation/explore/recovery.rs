@@ -58,6 +58,8 @@ pub fn labels() -> impl Iterator<Item = String> {
     manual.map(|name| format!("step: {name}")).into_iter().chain(automatic)
 }
 
+pub const NEEDS_NEW_CLUSTER: &str = "not checked: a single damaged node needs a backup and a new cluster";
+
 /// One node's answer.
 struct Status {
     node: NodeId,
@@ -122,7 +124,7 @@ impl Recovery {
             let statuses = self.statuses(desk).await;
             let next = statuses.iter().find_map(|status| Some((self.next_step(status, desk)?, status)));
             if self.needs_new_cluster(next.as_ref()).await {
-                self.recorder.count("not checked: a single damaged node needs a backup and a new cluster");
+                self.recorder.count(NEEDS_NEW_CLUSTER);
                 return Ok(());
             }
             named.push(next.as_ref().map(|(step, _)| step.clone()));

@@ -146,6 +146,6 @@ pub async fn run(nodes: u32, duration: Duration, seed: u64, may_lose_writes: boo
 }
 
 pub async fn finish(plan: &Plan, recorder: &Recorder) -> Result<(), String> {
-    read_each_replica(plan, async |node| Ok(read(node, true, plan.seed).await?.is_some())).await?;
+    read_each_replica(plan, recorder, async |node| Ok(read(node, true, plan.seed).await?.is_some())).await?;
     check_no_damage(plan, recorder)
 }
