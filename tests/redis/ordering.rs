@@ -191,8 +191,11 @@ async fn a_command_of_unknown_outcome_does_not_follow_the_next_one() {
     let mut nodes = Nodes::prepare_exactly(3, "[timing]\npeer_timeout_ms = 3000\nrequest_timeout_ms = 20000");
     nodes.run_all().await;
     let (client, mut sessions) = (nodes.cluster.patient_client().await, vec![]);
+    // The ring is random, so a given node may be the first primary of no partition.
+    let mut paused = None;
     for key in (0..).map(|index| format!("key{index}")) {
-        if locate(&client, &key).await.replicas[0].node.0 == 2 {
+        let first = locate(&client, &key).await.replicas[0].node.0;
+        if first != 1 && *paused.get_or_insert(first) == first {
             let mut redis = nodes.connect(1).await;
             redis.expect(&format!("KV.QUORUM STRICT; DEL {key}"), "0").await;
             sessions.push((redis, key));
@@ -201,17 +204,18 @@ async fn a_command_of_unknown_outcome_does_not_follow_the_next_one() {
             break;
         }
     }
-    nodes.cluster.pause(2);
+    let paused = paused.unwrap();
+    nodes.cluster.pause(paused);
     let send = async |((redis, key), (first, second, reply, ..)): (&mut (Redis, String), (&str, &str, &str, _, _))| {
         redis.expect(&first.replace('#', key), "-UNKNOWN").await;
         redis.expect(&second.replace('#', key), reply).await;
     };
     join_all(sessions.iter_mut().zip(cases).map(send)).await;
-    nodes.cluster.resume(2);
-    let mut reader = nodes.connect(2).await;
-    // Node 2 drops the writes that expired during the pause, and so short a pause may not trigger anti-entropy.
+    nodes.cluster.resume(paused);
+    let mut reader = nodes.connect(paused).await;
+    // The node drops the writes that expired during the pause, and so short a pause may not trigger anti-entropy.
     until("a repair begins", async || {
-        client.inspect(NodeId(2), Inspect::Repair { bucket: None, all: true }).await.ok()
+        client.inspect(NodeId(paused), Inspect::Repair { bucket: None, all: true }).await.ok()
     })
     .await;
     for ((_, key), (.., read, expected)) in sessions.iter().zip(cases) {
