@@ -54,7 +54,7 @@ Examples:
   kv-bench instructions get set                Instructions per request, which repeat on a busy machine
   kv-bench single --dir .                      One node beside Redis and Kvrocks, measured with redis-benchmark
   kv-bench peers --dir .                       Comparison with Redis, Kvrocks and etcd, if they are installed
-  kv-bench peers --transactions --dir .        A transactional bucket beside an ordinary one and Redis
+  kv-bench peers --transactions --dir .        A transactional bucket beside an ordinary one and those systems
   kv-bench peers --jobs --dir .                CPU time and written bytes of bitmaps, leaderboards and queues
   kv-bench cost --dir .                        Latency, CPU time and wake-ups of one request at a time
   kv-bench latency                             The round trips and fsyncs that a request waits for

@@ -95,9 +95,10 @@ impl Nodes {
         Nodes::prepare(Setup { own: format!("[transfer]\n{transfer}"), ..setup(sync) }, below)?.spawn_all()
     }
 
-    /// Starts three nodes whose default bucket is transactional.
+    /// Starts three nodes whose default bucket is transactional and has the read lease, as `transactional_databases` do.
     pub fn start_transactional(sync: Sync, below: Option<&Path>) -> Result<Nodes, BenchError> {
-        Nodes::prepare(Setup { buckets: "[buckets.default]\ntransactions = true\n", ..setup(sync) }, below)?.spawn_all()
+        let buckets = "[buckets.default]\ntransactions = true\nread_lease = true\n";
+        Nodes::prepare(Setup { buckets, ..setup(sync) }, below)?.spawn_all()
     }
 
     /// Starts nodes with fsync whose default bucket is transactional.

@@ -19,7 +19,6 @@ use crate::nodes::{Nodes, Sync};
 use crate::{BenchError, report, require};
 
 const CLIENTS: usize = 16;
-const BUCKET: &str = "[buckets.default]\ntransactions = true\nread_lease = true\n";
 /// KV begins a checkpoint at most this long after the last write.
 const CHECKPOINT_DELAY: Duration = Duration::from_millis(3600);
 /// Servers that write less than this in one poll have ended their background work.
@@ -49,7 +48,7 @@ pub async fn execute(options: &Peers, filter: &str) -> Result<(), BenchError> {
         format!("no job matches {filter:?}; the jobs are {}", Vec::from_iter(all().map(|(name, _)| *name)).join(", "))
     })?;
     let directory = options.common.dir();
-    let mut nodes = Nodes::start_with_buckets(BUCKET, 1, None, directory)?;
+    let mut nodes = Nodes::start_transactional(Sync::Always, directory)?;
     nodes.wait_until_ready().await?;
     let leadership = Leadership::wait(&nodes.resp_addresses()[0], 0).await?;
     let address = nodes.resp_addresses()[leadership.leader - 1].clone();

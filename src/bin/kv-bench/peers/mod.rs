@@ -53,7 +53,7 @@ pub struct Peers {
     turn_ms: u32,
     #[command(flatten)]
     common: CommonArgs,
-    /// Compare a transactional bucket with an ordinary bucket and Redis, all with fsync
+    /// Compare a transactional bucket with an ordinary bucket and the other systems, all with fsync
     #[arg(long)]
     transactions: bool,
     /// Compare the cost of bitmaps, leaderboards, queues and other jobs, or of those whose names contain TEXT
@@ -77,26 +77,37 @@ impl Peers {
         for sync in [Sync::Never, Sync::Always] {
             let (_nodes, kv) = self.start_kv("KV", sync).await?;
             let mut peers = vec![kv];
-            let others = [
-                ("Redis", Interface::RedisWait, Servers::redis(sync, self.common.dir()).await),
-                ("Kvrocks", Interface::RedisWait, Servers::kvrocks(sync, self.common.dir()).await),
-                ("etcd", Interface::Etcd, Servers::etcd(sync, self.common.dir()).await),
-            ];
-            let mut running = vec![];
-            for (name, interface, started) in others {
-                match started {
-                    Ok(servers) => {
-                        peers.push(self.target(name, interface, &servers.addresses, servers.process_ids()));
-                        running.push(servers);
-                    }
-                    Err(BenchError::Unavailable(reason)) => outcome.missing(name, sync, reason),
-                    Err(error) => return Err(error),
-                }
-            }
+            let _others = self.start_others(sync, &mut peers, &mut outcome).await?;
             self.measure(sync, &peers, &WORKLOADS, &mut outcome).await?;
         }
         report::show(&outcome, self.common.json, Outcome::text);
         Ok(())
+    }
+
+    /// Starts the other systems that are installed, and adds them to `peers`.
+    async fn start_others(
+        &self,
+        sync: Sync,
+        peers: &mut Vec<Target>,
+        outcome: &mut Outcome,
+    ) -> Result<Vec<Servers>, BenchError> {
+        let others = [
+            ("Redis", Interface::RedisWait, Servers::redis(sync, self.common.dir()).await),
+            ("Kvrocks", Interface::RedisWait, Servers::kvrocks(sync, self.common.dir()).await),
+            ("etcd", Interface::Etcd, Servers::etcd(sync, self.common.dir()).await),
+        ];
+        let mut running = vec![];
+        for (name, interface, started) in others {
+            match started {
+                Ok(servers) => {
+                    peers.push(self.target(name, interface, &servers.addresses, servers.process_ids()));
+                    running.push(servers);
+                }
+                Err(BenchError::Unavailable(reason)) => outcome.missing(name, sync, reason),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(running)
     }
 
     /// Loads the keys into every system, and runs the workloads.

@@ -83,7 +83,7 @@ impl Outcome {
             if let Some([ops, processor]) = row.to_redis {
                 text += &format!("  {ops:>11.2} {processor:>11.2}");
             }
-            if let Some([ops, _]) = row.to_kvrocks.or(row.to_ordinary) {
+            if let Some([ops, _]) = row.to_ordinary.or(row.to_kvrocks) {
                 let width = if row.to_redis.is_some() { 14 } else { 39 };
                 text += &format!(" {ops:>width$.2}");
             }

@@ -1,5 +1,5 @@
 //! `kv-bench peers --transactions`: a transactional bucket through its leader and through a follower, beside an
-//! ordinary bucket and Redis. Each bucket has a cluster of its own.
+//! ordinary bucket and the other systems. Each bucket has a cluster of its own.
 
 use std::process::Command;
 
@@ -21,7 +21,6 @@ const WORKLOADS: [Workload; 4] = [
 
 pub async fn execute(options: &Peers) -> Result<(), BenchError> {
     let mut nodes = Nodes::start_transactional(SYNC, options.common.dir())?;
-    let redis = Servers::redis(SYNC, options.common.dir()).await?;
     nodes.wait_until_ready().await?;
     let addresses = nodes.resp_addresses();
     let leadership = Leadership::wait(&addresses[0], 0).await?;
@@ -29,6 +28,7 @@ pub async fn execute(options: &Peers) -> Result<(), BenchError> {
     let routes = [("leader", &addresses[leader]), ("follower", &addresses[follower])];
 
     if let [program, arguments @ ..] = &options.program[..] {
+        let redis = Servers::redis(SYNC, options.common.dir()).await?;
         for (name, address) in routes.into_iter().chain([("Redis", &redis.addresses[0])]) {
             println!("{name}:");
             run(program, arguments, address)?;
@@ -37,13 +37,13 @@ pub async fn execute(options: &Peers) -> Result<(), BenchError> {
     }
 
     let (_ordinary_nodes, ordinary) = options.start_kv(ORDINARY, SYNC).await?;
-    let targets = [
+    let mut targets = vec![
         options.target("leader", Interface::Resp, &addresses[leader..=leader], nodes.process_ids()),
         options.target("follower", Interface::Resp, &addresses[follower..=follower], nodes.process_ids()),
         ordinary,
-        options.target("Redis", Interface::RedisWait, &redis.addresses, redis.process_ids()),
     ];
     let mut outcome = Outcome::default();
+    let _others = options.start_others(SYNC, &mut targets, &mut outcome).await?;
     options.measure(SYNC, &targets, &WORKLOADS, &mut outcome).await?;
     report::show(&outcome, options.common.json, Outcome::text);
     leadership.check_unchanged(&addresses[0]).await
