@@ -4,19 +4,18 @@
 //! and the socket moving. So the requests of one read reach the coordinator as one batch, and their replies leave in
 //! one write.
 
+mod client_pause;
+mod start;
+
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use kv_core::request::Failure;
-use kv_core::sync::lock;
 use kv_listener::wrong_port;
 use kv_node::stats::Counter;
 use kv_resp::Reply;
@@ -26,29 +25,23 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use super::background::{Background, WATCH_DELAY};
-use super::batch::{QueuedCommand, Work};
+use super::background::Background;
+use super::batch::Work;
 use super::pipeline::Pipeline;
 use super::recorder::{Recorder, Trace};
-use super::replies::{Ticket, encode_on_worker, is_slow_to_encode};
+use super::replies::{encode_on_worker, is_slow_to_encode};
 use super::run::{self, Run};
 use super::socket::{Input, Socket};
-use super::transfer::send_file;
 use crate::arguments::{memory, weight};
-use crate::commands::{Scope, Task};
-use crate::error::{CommandError, failure_reply};
-use crate::execution::transactional::scatter::Parts;
-use crate::execution::{CLOSING, Dispatch, Dispatcher, KeyStep, Plan, Split, run_blocking};
+use crate::error::CommandError;
+use crate::execution::{CLOSING, Dispatch, Dispatcher, Plan, run_blocking};
 use crate::pacer::Pacer;
 use crate::session::Session;
-use crate::store::persistence::Ending;
+use crate::store::Channel;
 use crate::store::profile::{Profile, short_name};
-use crate::store::{Budget, Channel, abandoned};
-use crate::table::{self, Access, Call, Flag, Handler};
+use crate::table::{Access, Call, Flag, Handler};
 
 const LOG_TARGET: &str = "kv::api::resp::connection";
-/// A multi-key command queues this many keys without waiting, so that a repeated key normally shares one request.
-const KEYS_PER_BURST: usize = 16;
 
 pub struct Connection {
     dispatcher: Dispatcher,
@@ -200,12 +193,6 @@ impl Connection {
         }
     }
 
-    /// After a resharding, a key has another queue, in which a command could overtake an earlier one.
-    async fn switch_shards(&mut self, count: u16) {
-        self.background.until(Pipeline::is_idle).await;
-        self.planned_shards = count;
-    }
-
     /// Sends the remaining replies.
     async fn close(mut self) -> io::Result<()> {
         // A client that is slow to read its last replies is no longer a subscriber.
@@ -214,42 +201,6 @@ impl Connection {
         self.background.alongside(Box::pin(self.dispatcher.end_subscriptions())).await;
         drop(self.dispatcher);
         self.background.finish().await
-    }
-
-    /// This precedes the check for a pause, so that either the command sees a new pause or the pause waits for it.
-    #[inline]
-    fn mark_as_busy(&mut self) {
-        self.background.is_dispatching = true;
-        // Only this connection changes the flag, and an earlier store orders the check just as well.
-        let is_busy = &self.background.channel.inbox.is_busy;
-        if !is_busy.load(Relaxed) {
-            is_busy.store(true, SeqCst);
-        }
-    }
-
-    /// Returns `false` if the connection ends first. The command is then dropped.
-    async fn await_end_of_pause(&mut self, words: &[Bytes]) -> bool {
-        let channel = self.background.channel.clone();
-        let pause = &channel.shared.pause;
-        let is_write = table::resolve(words.to_vec()).is_ok_and(|call| is_paused_as_write(&call));
-        while self.dispatcher.session.is_trusted() && pause.delays(is_write).is_some() {
-            self.background.is_dispatching = false;
-            let mut wait = pin!(pause.wait(is_write));
-            let has_ended = poll_fn(|cx| {
-                self.background.socket.watch_input(cx);
-                self.background.poll(cx);
-                match self.background.socket.is_input_closed {
-                    true => Poll::Ready(false),
-                    false => wait.as_mut().poll(cx).map(|()| true),
-                }
-            });
-            if !has_ended.await {
-                return false;
-            }
-            self.recorder().expire_clock();
-            self.mark_as_busy();
-        }
-        true
     }
 
     /// `None` if the command is complete and has no reply.
@@ -504,110 +455,10 @@ impl Connection {
         self.background.pipeline.replies.push(reply, self.dispatcher.session.protocol);
     }
 
-    fn start(&mut self, trace: Trace, name: Bytes, work: Work, word_bytes: usize) {
-        let ticket = self.background.pipeline.replies.reserve(self.dispatcher.session.protocol);
-        self.push_job(ticket, trace, name, work, word_bytes);
-    }
-
-    async fn start_split(&mut self, trace: Trace, split: Split) {
-        let protocol = self.dispatcher.session.protocol;
-        let ticket = self.background.pipeline.replies.reserve_joined(protocol, split.join, split.len());
-        let mut budget = None;
-        for (part, (name, call)) in split.enumerate() {
-            self.pacer.spend(0);
-            let mut failure = None;
-            if part > 0 && part.is_multiple_of(KEYS_PER_BURST) {
-                self.pause(Pipeline::has_room_for_job).await;
-                // A write continues, because its earlier keys have changed.
-                if call.command.access == Access::Read {
-                    let budget = budget.get_or_insert_with(|| self.background.channel.budget());
-                    failure = self.check_read(budget).await.err();
-                }
-            }
-            let (step, Pipeline { replies, recorder, .. }) = (KeyStep::Command(call), &mut self.background.pipeline);
-            if failure.is_some() || step.is_read_only() && replies.has_failed(ticket) {
-                let reply = failure.map_or(Reply::Null, failure_reply);
-                replies.complete_with(ticket.part(part), reply, |reply| recorder.finish(&trace, reply, || None));
-            } else {
-                self.push_job(ticket.part(part), trace.clone(), name, Work::Step(step), 0);
-            }
-        }
-    }
-
-    async fn check_read(&mut self, budget: &Budget) -> Result<(), Failure> {
-        if budget.elapsed() > WATCH_DELAY {
-            poll_fn(|cx| {
-                self.background.socket.watch_input(cx);
-                Poll::Ready(())
-            })
-            .await;
-        }
-        budget.check()
-    }
-
-    async fn start_parts(&mut self, trace: Trace, Parts { calls, gatherer }: Parts) {
-        if let Some(part) = calls.iter().find(|part| part.shard.count != self.planned_shards) {
-            self.switch_shards(part.shard.count).await;
-        }
-        let protocol = self.dispatcher.session.protocol;
-        let ticket = self.background.pipeline.replies.reserve_gathered(protocol, gatherer, calls.len());
-        for (part, forwarded) in calls.into_iter().enumerate() {
-            self.background.until(Pipeline::has_room_for_job).await;
-            let word_bytes = memory(&forwarded.call.words);
-            self.push_job(ticket.part(part), trace.clone(), Bytes::new(), Work::Forward(forwarded), word_bytes);
-        }
-    }
-
-    /// A task on one key joins that key's queue. A task on several keys runs alone.
-    async fn start_task(&mut self, trace: Trace, mut task: Task, word_bytes: usize, is_read: bool) {
-        if let Scope::Keys(keys) = &task.scope
-            && let [key] = &keys[..]
-        {
-            return self.start(trace, key.name.clone(), Work::Task(task), word_bytes);
-        }
-        if !task.scope.is_empty() {
-            self.background.until(Pipeline::is_idle).await;
-        }
-        // An invalidation must not overtake the value that one shard has returned already.
-        self.background.holds_invalidations |= matches!(task.scope, Scope::AllKeys);
-        let inbox = self.background.channel.inbox.clone();
-        let run = poll_fn(move |cx| match task.reply.poll_unpin(cx) {
-            Poll::Pending if is_read && inbox.is_abandoned() => Poll::Ready(failure_reply(abandoned())),
-            result => result,
-        });
-        let reply = Box::pin(self.background.alongside_watching(run)).await;
-        self.recorder().expire_clock();
-        self.reply_in_any_size(trace, reply).await;
-        let ending = lock(&self.background.channel.ending).take();
-        self.dispatcher.is_closing |= ending.is_some();
-        if let Some(Ending::SendFile(file, length)) = ending {
-            Box::pin(send_file(&mut self.background, file, length)).await;
-        }
-    }
-
-    fn push_job(&mut self, ticket: Ticket, trace: Trace, name: Bytes, work: Work, word_bytes: usize) {
-        let client = &self.dispatcher.session.client;
-        self.background.pipeline.push(QueuedCommand::new(
-            ticket,
-            trace,
-            client.clone(),
-            client.key(name),
-            work,
-            word_bytes,
-        ));
-    }
-
     fn close_for(&mut self, reason: impl std::fmt::Display) {
         let session = &self.dispatcher.session;
         session.node().stats.count(Counter::ConnectionErrors);
         log::info!(target: LOG_TARGET, "Redis client {} closed: {reason}", session.caller().from());
         self.dispatcher.is_closing = true;
     }
-}
-
-/// Whether `CLIENT PAUSE WRITE` delays the call.
-fn is_paused_as_write(call: &Call) -> bool {
-    const OTHERS: [&str; 6] =
-        ["publish", "spublish", "function|load", "function|delete", "function|flush", "function|restore"];
-    matches!(call.command.access, Access::Write | Access::Update) || OTHERS.contains(&call.command.name)
 }
