@@ -28,7 +28,7 @@ const ARGUMENT_BYTES_MAX: usize = 256 << 10;
 /// Stands for the permissions of a user of `kv-cli user`, which rules cannot express. It is no valid rule.
 const HAS_GRANTS: &str = "kv-grants";
 /// No client learns the password. Setting it therefore always takes effect, unless it is this text.
-const HIDDEN: &str = "(hidden)";
+pub(super) const HIDDEN: &str = "(hidden)";
 
 pub const PARAMETERS: &[Parameter] = &[
     Parameter::fixed("aclfile", |session| file_of(&session.client).unwrap_or_default().display().to_string()),

@@ -92,37 +92,44 @@ pub fn set(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
     for (name, value) in requested.into_iter().rev() {
         let value = str::from_utf8(value).map_err(|_| invalid(name, "the value is not UTF-8"))?;
         if name == EVENTS {
-            changes.push((None, set_events(session, value)?));
+            changes.push(set_events(session, value)?);
         } else if current[name] != value {
-            changes.extend(plan_change(session, name, value, &current[name])?);
+            changes.push(plan_change(session, name, value, &current[name])?);
+        } else {
+            changes.push(keep_value(session.clone(), name, value.into()));
         }
     }
-    let client = session.client.clone();
     Ok(Task::new(Scope::AfterKeys, async move {
-        for (description, change) in changes {
-            let result = change.await;
-            if let Some(description) = description {
-                client.caller.changed(&description, &result);
-            }
-            result?;
+        for change in changes {
+            change.await?;
         }
         Ok(Reply::OK)
     }))
 }
 
-/// Returns the change with its text for the audit log, unless the value only differs in case from a fixed one.
-fn plan_change(
-    session: &Session,
-    name: &str,
-    value: &str,
-    current: &str,
-) -> CommandResult<Option<(Option<String>, Change)>> {
+/// For a value that is current when its command is planned. An earlier command of the transaction may still replace it.
+fn keep_value(session: Session, name: &'static str, value: String) -> Change {
+    Box::pin(async move {
+        let current = &values(&session, |other| other == name)[name];
+        if *current == value { Ok(()) } else { plan_change(&session, name, &value, current)?.await }
+    })
+}
+
+/// The change writes its result to the audit log. A fixed value may only differ in case.
+fn plan_change(session: &Session, name: &str, value: &str, current: &str) -> CommandResult<Change> {
     let Some(set) = parameters().find(|parameter| parameter.name == name).and_then(|parameter| parameter.set) else {
-        let is_keyword = ["yes", "no", "always", "everysec"].contains(&current);
-        return if is_keyword && current.eq_ignore_ascii_case(value) { Ok(None) } else { Err(not_settable(name)) };
+        let is_same = ["yes", "no", "always", "everysec"].contains(&current) && current.eq_ignore_ascii_case(value);
+        return if is_same { Ok(Box::pin(async { Ok(()) })) } else { Err(not_settable(name)) };
     };
-    let shown = if name == "requirepass" { "(hidden)".into() } else { quote(value.as_bytes(), QUOTE_BYTES_MAX) };
-    Ok(Some((Some(format!("{name}={shown}")), set(session, value)?)))
+    let shown = if name == "requirepass" { acl::HIDDEN.into() } else { quote(value.as_bytes(), QUOTE_BYTES_MAX) };
+    let description = format!("{name}={shown}");
+    let change = set(session, value)?;
+    let client = session.client.clone();
+    Ok(Box::pin(async move {
+        let result = change.await;
+        client.caller.changed(&description, &result);
+        result
+    }))
 }
 
 fn not_settable(name: &str) -> CommandError {
