@@ -98,7 +98,7 @@ fn set_aof(session: &Session, value: &str) -> CommandResult<Change> {
     Ok(change(move || {
         server.persistence.state().is_aof_enabled = is_enabled;
         if is_enabled {
-            server.persistence.request(Job::Save { writes_aof: true, done: None });
+            schedule(&server, true);
         }
     }))
 }
