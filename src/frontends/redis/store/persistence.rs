@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use kv_core::database::bucket_of;
+use kv_core::database::database_of;
 use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::runtime::env::Moment;
@@ -171,15 +171,10 @@ fn groups(node: &NodeHandle) -> Option<Vec<Arc<Group>>> {
     let transactions = Transactions::of(node).ok()?;
     let view = node.ring.load();
     let mut groups = vec![];
-    for name in view.buckets.configured().keys().filter(|name| is_database(name)) {
+    for name in view.buckets.configured().keys().filter(|name| database_of(name.as_bytes()).is_some()) {
         groups.extend(transactions.shards(name.as_bytes()).ok()?);
     }
     Some(groups)
-}
-
-fn is_database(bucket: &str) -> bool {
-    let number = bucket.strip_prefix("db").and_then(|number| number.parse().ok()).unwrap_or(0);
-    bucket_of(number) == bucket
 }
 
 /// Changes with every write to a database, and survives a restart. `None` if this node lacks a replica of one.

@@ -265,9 +265,6 @@ pub const LISTS: &[Command] = &[
 pub const INTERNAL: &[Command] = &[
     Command::new("kv.dump", -2, Read, "key [RESERVED]", Key(transfer::dump)),
     Command::new("kv.zdump", -4, Read, "key start stop [option ...]", Key(ranges::dump)),
-    // Nodes of release 0.1.4 send these two in place of `ZRANK` and `ZREVRANK`.
-    Command::new("kv.zrank", 4, Read, "key member WITHSCORE", key!(sorted_sets::rank, Front)),
-    Command::new("kv.zrevrank", 4, Read, "key member WITHSCORE", key!(sorted_sets::rank, Back)),
     Command::new("kv.restore", -5, Update(Adds), "key contents expires-ms REPLACE | NX", Key(transfer::restore))
         .event(Event::OfWhole),
     Command::new(
