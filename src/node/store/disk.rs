@@ -4,20 +4,18 @@
 //! thread applies all queued batches as one, fsyncs once, and sends each replica a [`Flushed`] message. With
 //! `sync = "interval"` it replies after applying and fsyncs periodically. With `"never"` it leaves flushing to the
 //! operating system. In simulation, a task with random virtual latencies replaces the thread. A bulk write is applied
-//! in slices between the other batches.
-//!
-//! The [`Gate`] says whether the store accepts writes. While the disk is nearly full it accepts only those that free
-//! space, such as deletes. After a failed write or fsync it accepts none, because the disk's contents are unknown until
-//! a restart reads them. If the cause was a full disk, the node restarts itself once there is space.
+//! in slices between the other batches. The writer closes the [`Gate`] when the disk is nearly full or has failed.
 
+mod backlog;
 mod bulk;
 mod direct;
+mod gate;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -29,7 +27,9 @@ use kv_core::sync::lock;
 use kv_storage::{Batch, Engine, Space, StorageError, disk};
 use tokio::sync::{Notify, oneshot};
 
+use self::backlog::Backlog;
 use self::bulk::BulkQueue;
+pub use self::gate::Gate;
 use super::format::FormatGuard;
 use crate::actors::replica::messages::{Flushed, Unwritten};
 use crate::runtime::env::{Env, Moment, Purpose, now};
@@ -41,97 +41,6 @@ pub type Ticket = u64;
 
 /// How often the engine's health and the free space are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Whether a store accepts writes.
-#[derive(Debug, Default)]
-pub struct Gate {
-    failed: OnceLock<String>,
-    is_rebuilding: AtomicBool,
-    full: AtomicBool,
-    /// Whether so little is free that the engine rejects deletes too.
-    exhausted: AtomicBool,
-    /// Whether the disk was full when the write failed.
-    was_full: AtomicBool,
-    /// Notified when such a disk has space again.
-    room: Notify,
-}
-
-impl Gate {
-    /// The reason why writes other than deletes are rejected, if they are.
-    pub fn closed(&self) -> Option<String> {
-        let full = || match self.exhausted.load(Ordering::Relaxed) {
-            true => "its disk is full, so it accepts no writes, not even deletes, until space is freed",
-            false => {
-                "its disk is nearly full, so it accepts only deletes, removals of elements and TTL changes until \
-                 space is freed (storage.disk_free_bytes_min)"
-            }
-        };
-        self.failure().or_else(|| self.is_full().then(full).map(str::to_string))
-    }
-
-    /// The reason why all writes are rejected, if they are.
-    pub fn failure(&self) -> Option<String> {
-        let rebuilding = || "its store is damaged, and is about to be rebuilt from the other replicas".into();
-        self.failed.get().cloned().or_else(|| self.is_rebuilding().then(rebuilding))
-    }
-
-    /// Makes the replicas reject all new writes, or accept them again.
-    pub(crate) fn set_rebuilding(&self, is_rebuilding: bool) {
-        self.is_rebuilding.store(is_rebuilding, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_rebuilding(&self) -> bool {
-        self.is_rebuilding.load(Ordering::Relaxed)
-    }
-
-    /// Resolves when the store has failed because its disk was full, and the disk has space again.
-    pub async fn can_be_reopened(&self) {
-        self.room.notified().await;
-    }
-
-    /// Whether all writes are accepted.
-    pub fn is_open(&self) -> bool {
-        !self.has_failed() && !self.is_full() && !self.is_rebuilding()
-    }
-
-    /// Whether so little space is free that the engine rejects every ordinary batch.
-    pub fn is_exhausted(&self) -> bool {
-        self.exhausted.load(Ordering::Relaxed)
-    }
-
-    fn is_full(&self) -> bool {
-        self.full.load(Ordering::Relaxed)
-    }
-
-    /// Whether a write or fsync has failed, leaving the disk's contents unknown.
-    pub fn has_failed(&self) -> bool {
-        self.failed.get().is_some()
-    }
-
-    fn fail(&self, reason: String, was_full: bool) {
-        if self.failed.set(reason).is_ok() {
-            self.was_full.store(was_full, Ordering::Relaxed);
-            log::error!("this replica rejects all writes: {}", self.failed.get().map_or("", String::as_str));
-        }
-    }
-
-    fn update_free_space(&self, bytes_free: u64, bytes_wanted: u64) {
-        let full = bytes_free < bytes_wanted;
-        if self.full.swap(full, Ordering::Relaxed) != full {
-            let [free, wanted] = [bytes_free, bytes_wanted].map(|bytes| bytes >> 20);
-            if full {
-                log::warn!(
-                    "the disk is nearly full ({free} MiB free): only removals are accepted until {wanted} MiB are free"
-                );
-            } else {
-                log::warn!("the disk has free space again ({free} MiB)");
-            }
-        }
-        if !full && self.has_failed() && self.was_full.load(Ordering::Relaxed) {
-            self.room.notify_one();
-        }
-    }
-}
 
 /// Links batches that build on each other. Once the engine has rejected one, the writer rejects the rest.
 #[derive(Clone, Default)]
@@ -179,44 +88,6 @@ struct DiskJob {
 impl DiskJob {
     fn new(completion: Completion, batch: Batch, chain: Option<Chain>) -> DiskJob {
         DiskJob { completion, bytes: batch.bytes(), batch, since: now(), chain, marker: None }
-    }
-}
-
-/// The queue's size and latency, for admission control.
-#[derive(Debug)]
-struct Backlog {
-    /// Submitted and not yet reported to the replicas.
-    bytes: AtomicUsize,
-    /// The longest wait in the last group commit.
-    waited_us: AtomicU64,
-    /// When the current group commit began, in microseconds since `made` plus one; zero if none is running.
-    begun_us: AtomicU64,
-    made: Moment,
-}
-
-impl Backlog {
-    fn new() -> Arc<Backlog> {
-        let [waited_us, begun_us] = [0, 0].map(AtomicU64::new);
-        Arc::new(Backlog { bytes: AtomicUsize::new(0), waited_us, begun_us, made: now() })
-    }
-
-    fn begin(&self) {
-        self.begun_us.store(self.made.elapsed().as_micros() as u64 + 1, Ordering::Relaxed);
-    }
-
-    fn end(&self, waited: Duration) {
-        self.waited_us.store(waited.as_micros() as u64, Ordering::Relaxed);
-        self.begun_us.store(0, Ordering::Relaxed);
-    }
-
-    /// The latency of the last group commit or the age of the current one, whichever is greater.
-    fn delay(&self) -> Duration {
-        let begun = self.begun_us.load(Ordering::Relaxed);
-        if begun == 0 && self.bytes.load(Ordering::Relaxed) == 0 {
-            return Duration::ZERO;
-        }
-        let taken = if begun == 0 { 0 } else { (self.made.elapsed().as_micros() as u64 + 1).saturating_sub(begun) };
-        Duration::from_micros(taken.max(self.waited_us.load(Ordering::Relaxed)))
     }
 }
 
@@ -580,7 +451,7 @@ impl Writer {
             Ok(()) => None,
         };
         let lasting = |reason: &String| Unwritten { reason: reason.clone(), engine_shows_it: true };
-        let unwritten = self.gate.failed.get().map(lasting).or(unwritten);
+        let unwritten = self.gate.write_failure().map(lasting).or(unwritten);
         self.backlog.end(jobs.iter().map(|job| job.since.elapsed()).max().unwrap_or_default());
         self.stats.delays.add_written(jobs.iter().map(|job| job.bytes).sum());
         for job in jobs {
@@ -620,7 +491,7 @@ impl Writer {
 
     fn check_space(&self) {
         if let Some(free) = (self.space.0)() {
-            self.gate.exhausted.store(free < disk::write_floor(self.space.1), Ordering::Relaxed);
+            self.gate.set_exhausted(free < disk::write_floor(self.space.1));
             self.gate.update_free_space(free, self.bytes_wanted());
         }
     }
