@@ -143,6 +143,30 @@ fn mistaken_values_are_refused() {
 }
 
 #[test]
+fn a_release_name_that_yaml_reads_as_another_type_is_refused() {
+    let Some(network) = Network::new() else { return };
+    let Some(programs) = Programs::find(&network) else { return };
+    let render = |name: &str| programs.run(&format!("helm template {name} config/chart"));
+    for name in ["y", "n", "yes", "no", "on", "off", "true", "false", "null"] {
+        assert_contains(&render(name).unwrap_err(), &["YAML reads as a boolean or as null"]);
+    }
+    for name in ["123", "1e3", "0x1f"] {
+        assert_contains(&render(name).unwrap_err(), &["starts with a letter"]);
+    }
+    render("online").unwrap();
+}
+
+#[test]
+fn a_setting_reaches_the_node_with_its_dollar_signs() {
+    let Some(network) = Network::new() else { return };
+    let Some(programs) = Programs::find(&network) else { return };
+    let password = "a$(POD)b$$c$$(POD)d$";
+    let Some(document) = programs.stateful_set(&network, &format!("settings.resp.password={password}")) else { return };
+    let pod = Set(&document).pod(&network, 0, 1);
+    assert_contains(&pod.environment["KV_SET"], &[&format!("resp.password = \"{password}\"\n")]);
+}
+
+#[test]
 fn the_monitor_has_a_job_that_the_alerts_select() {
     let Some(network) = Network::new() else { return };
     let Some(programs) = Programs::find(&network) else { return };

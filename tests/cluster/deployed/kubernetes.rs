@@ -15,6 +15,22 @@ const NAMESPACE: &str = "shop";
 pub const PASSWORD: &str = r##"a'b"c\d=#"##;
 pub const ISSUE: [&str; 6] = ["kv-cli", "certs", "--cluster-name", "kv", "--node", "kv"];
 
+/// As the kubelet does, replaces `$$` by `$`, and `$(NAME)` by the value of an earlier variable.
+fn expand(value: &str, earlier: &BTreeMap<String, String>) -> String {
+    let mut expanded = String::new();
+    let mut rest = value;
+    while let Some((before, after)) = rest.split_once('$') {
+        let reference = after.strip_prefix('(').and_then(|inner| inner.split_once(')'));
+        let (replacement, next) = match reference {
+            Some((name, next)) if earlier.contains_key(name) => (earlier[name].as_str(), next),
+            _ => ("$", after.strip_prefix('$').unwrap_or(after)),
+        };
+        expanded.extend([before, replacement]);
+        rest = next;
+    }
+    expanded + rest
+}
+
 /// The StatefulSet.
 pub struct Set<'a>(pub &'a Value);
 
@@ -35,9 +51,7 @@ impl Set<'_> {
                 Some("metadata.name") => name.clone(),
                 Some("metadata.namespace") => NAMESPACE.into(),
                 _ if variable["valueFrom"]["secretKeyRef"].is_object() => PASSWORD.into(),
-                _ => environment.iter().fold(text(&variable["value"]).to_string(), |value, (earlier, its)| {
-                    value.replace(&format!("$({earlier})"), its)
-                }),
+                _ => expand(text(&variable["value"]), &environment),
             };
             environment.insert(text(&variable["name"]).into(), value);
         }
