@@ -11,7 +11,7 @@ use kv_test_support::moving::{
 };
 use kv_test_support::native::Native;
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::ring::primaries;
+use kv_test_support::ring::{candidate_keys, primaries};
 use kv_test_support::wait::{until, until_true};
 
 const KEYS: usize = 1_000;
@@ -41,7 +41,7 @@ async fn a_lost_node_is_replaced_by_the_others_and_delivers_when_it_returns() {
     let (mut nodes, client, keys) = five().await;
     // Store a write on the node to be lost only. Killing the paused nodes discards the copies in flight to them.
     let is_of_it = |key: &String| primaries(&client, key).contains(&GONE);
-    let only = (0..).map(|number| format!("only-{number}")).find(is_of_it).expect("it owns something");
+    let only = candidate_keys("only-").find(is_of_it).expect("it owns something");
     let others: Vec<u32> = (1..GONE).collect();
     others.iter().for_each(|id| nodes.pause(*id));
     let mut native = Native::connect(nodes.address(GONE)).await;

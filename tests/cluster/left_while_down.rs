@@ -9,22 +9,22 @@ use kv_test_support::load::Load;
 use kv_test_support::moving::{are_where_they_belong, commit, ended, fill, is_known, nothing_is_lost};
 use kv_test_support::native::Native;
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::ring::primaries;
+use kv_test_support::ring::{candidate_keys, primaries};
 use kv_test_support::wait::until;
 
 const KEYS: usize = 500;
-const DOWN: u32 = 2;
 const LEAVES: u32 = 4;
 const NEW: u32 = 5;
 const ONLY: &str = "by the one that leaves alone";
 
-/// A key whose first primary is `DOWN` and whose primaries do not include `LEAVES`.
+/// A key whose first primary is node 2 or 3, and whose primaries do not include `LEAVES`. The ring is random, so one of
+/// these nodes may have no such key.
 fn strange_key(client: &Client) -> String {
     let fits = |key: &String| {
         let owners = primaries(client, key);
-        owners[0] == DOWN && !owners.contains(&LEAVES)
+        owners[0] != 1 && !owners.contains(&LEAVES)
     };
-    (0..).map(|number| format!("only-{number}")).find(fits).expect("there are four nodes and three owners")
+    candidate_keys("only-").find(fits).expect("there are four nodes and three owners")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -37,12 +37,13 @@ async fn what_it_kept_for_the_other_one_is_not_lost() {
     let client = nodes.client().await;
     let keys = fill(&client, "before", KEYS).await;
     let only = strange_key(&client);
+    let down = primaries(&client, &only)[0];
 
     // The node is alone when it takes the write, so it stores a hint for the first primary.
-    nodes.kill(&[1, DOWN, 3, NEW]);
+    nodes.kill(&[1, 2, 3, NEW]);
     let mut native = Native::connect(nodes.address(LEAVES)).await;
     until("it stands in", async || native.put(&only, ONLY, None, 1).await.ok()).await;
-    for id in [1, 3, NEW] {
+    for id in [1, 2, 3, NEW].into_iter().filter(|id| *id != down) {
         nodes.restart(id).await;
     }
     nodes.wait_until_ready().await;
@@ -60,7 +61,7 @@ async fn what_it_kept_for_the_other_one_is_not_lost() {
     let read = client.get(&only).r(2).await.unwrap();
     assert_eq!(read.siblings().collect::<Vec<_>>(), [ONLY.as_bytes()]);
 
-    nodes.restart(DOWN).await;
+    nodes.restart(down).await;
     until("all owners have it", async || {
         let read = client.get(&only).r(3).strict().await.ok()?;
         (read.siblings().collect::<Vec<_>>() == [ONLY.as_bytes()]).then_some(())

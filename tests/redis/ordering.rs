@@ -8,6 +8,7 @@ use kv::wire::report::Inspect;
 use kv_test_support::inspection::{locate, versions};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::resp::Redis;
+use kv_test_support::ring::candidate_keys;
 use kv_test_support::wait::{until, until_true};
 
 /// Rounds per case. In the commands, `#` stands for a suffix that gives each round new keys, and so other primaries.
@@ -193,7 +194,7 @@ async fn a_command_of_unknown_outcome_does_not_follow_the_next_one() {
     let (client, mut sessions) = (nodes.cluster.patient_client().await, vec![]);
     // The ring is random, so a given node may be the first primary of no partition.
     let mut paused = None;
-    for key in (0..).map(|index| format!("key{index}")) {
+    for key in candidate_keys("key") {
         let first = locate(&client, &key).await.replicas[0].node.0;
         if first != 1 && *paused.get_or_insert(first) == first {
             let mut redis = nodes.connect(1).await;
@@ -204,6 +205,7 @@ async fn a_command_of_unknown_outcome_does_not_follow_the_next_one() {
             break;
         }
     }
+    assert_eq!(sessions.len(), cases.len());
     let paused = paused.unwrap();
     nodes.cluster.pause(paused);
     let send = async |((redis, key), (first, second, reply, ..)): (&mut (Redis, String), (&str, &str, &str, _, _))| {

@@ -42,6 +42,11 @@ pub async fn change(client: &Client, nodes: &[u32], each: impl Fn(&mut Slice<u16
     ring.epoch
 }
 
+/// Names to search for a key with a certain placement. They end, because a random ring may lack that placement.
+pub fn candidate_keys(prefix: &str) -> impl Iterator<Item = String> {
+    (0..10_000).map(move |number| format!("{prefix}{number}"))
+}
+
 /// The node IDs of the primaries of a key in the default bucket.
 pub fn primaries(client: &Client, key: &str) -> Vec<u32> {
     let ring = &client.ring().ring;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use kv::client::{Client, ClientError, Failure};
-use kv_test_support::ring::primaries;
+use kv_test_support::ring::{candidate_keys, primaries};
 use kv_test_support::wait::patient;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -64,7 +64,9 @@ impl Strict {
 
 fn keys(client: &Client, quorum: u8, going: &[u32]) -> Vec<String> {
     let live = |name: &str| primaries(client, name).iter().filter(|id| !going.contains(id)).count();
-    (0..).map(|i| format!("strict-{i}")).filter(|name| live(name) >= usize::from(quorum)).take(KEYS).collect()
+    let keys = Vec::from_iter(candidate_keys("strict-").filter(|name| live(name) >= usize::from(quorum)).take(KEYS));
+    assert_eq!(keys.len(), KEYS, "too few keys keep {quorum} primaries");
+    keys
 }
 
 async fn work(client: Client, quorum: u8, keys: Vec<String>, stop: Arc<AtomicBool>, told: Arc<Mutex<Vec<Told>>>) {
