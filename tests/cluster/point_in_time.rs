@@ -15,7 +15,7 @@ use kv_test_support::cli::{cli, cli_json};
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::programs::{Outcome, Process, run};
 use kv_test_support::resp::{Redis, Reply, leaves};
-use kv_test_support::wait::{until, until_true};
+use kv_test_support::wait::{SOON, until, until_true, within};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -107,7 +107,6 @@ fn files(nodes: &Nodes, kind: &str) -> Vec<PathBuf> {
 struct Queue {
     next: u32,
     waiting: BTreeSet<String>,
-    taken: BTreeSet<String>,
 }
 
 impl Queue {
@@ -119,7 +118,7 @@ impl Queue {
             let replies = redis.pipeline(&[format!("LPUSH queue {}", jobs.join(" ")), "RPOP queue".into()]).await;
             assert!(matches!(replies[..], [Reply::Integer(_), Reply::Bulk(_)]), "{replies:?}");
             self.waiting.extend(jobs);
-            self.taken.extend(self.waiting.take(&leaves(&replies[1])[0]));
+            assert!(self.waiting.remove(&leaves(&replies[1])[0]), "{replies:?}");
         }
     }
 }
@@ -158,10 +157,14 @@ async fn a_flushed_queue_returns_after_a_failover_a_killed_archiver_and_an_outag
         counter.fetch_add(1, Ordering::Relaxed);
         Some((503, "SlowDown"))
     });
-    while refused.load(Ordering::Relaxed) < 10 {
-        queue.work(&mut redis, 10).await;
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let outage = async {
+        while refused.load(Ordering::Relaxed) < 10 {
+            queue.work(&mut redis, 10).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    // The archiver's backoff may take over 30 seconds for these attempts.
+    within(2 * SOON, "ten refused requests", outage).await;
     // These share their batch with the flush.
     redis.pipeline(&["LPUSH queue last-1", "LPUSH queue last-2", "FLUSHALL"]).await;
     queue.waiting.extend(["last-1".into(), "last-2".into()]);

@@ -32,10 +32,10 @@ async fn rules_apply_on_every_node_and_in_remote_scripts() {
     anonymous.expect("GET a", "-NOPERM").await;
     anonymous.expect("RESET; PING", "-NOAUTH").await;
     anonymous.expect("AUTH app pw; PUBLISH news m", "0").await;
-    assert!(subscriber.reply().await.is_none());
+    subscriber.expect_closed().await;
 
     admin.expect("ACL DELUSER app nobody", "1").await;
-    assert!(anonymous.reply().await.is_none());
+    anonymous.expect_closed().await;
 }
 
 #[tokio::test]

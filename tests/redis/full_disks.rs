@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use kv_test_support::files;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::process::Setup;
-use kv_test_support::resp::{Redis, Reply};
+use kv_test_support::resp::Redis;
 use kv_test_support::small_disk::SmallDisk;
 use kv_test_support::wait::{until_ok, until_true};
 use kv_testing::process::Failing;
 use rustix::process::Signal;
+
+use super::shards::scan_with;
 
 const KEYS: usize = 200;
 
@@ -43,18 +45,7 @@ async fn write_large(redis: &mut Redis) -> bool {
 }
 
 async fn scan(redis: &mut Redis) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    let mut cursor = "0".to_owned();
-    loop {
-        let reply = redis.pipeline(&[format!("SCAN {cursor} MATCH key* COUNT 5")]).await.remove(0);
-        let Reply::Array(parts) = &reply else { panic!("{reply}") };
-        let Reply::Array(page) = &parts[1] else { panic!("{reply}") };
-        names.extend(page.iter().map(Reply::to_string));
-        cursor = parts[0].to_string().replace('"', "");
-        if cursor == "0" {
-            return names;
-        }
-    }
+    BTreeSet::from_iter(scan_with(redis, "COUNT 5").await)
 }
 
 async fn check_read_only(nodes: &Nodes, backup: &str) {

@@ -164,7 +164,7 @@ async fn clients_learn_only_of_keys_that_their_current_user_may_read() {
     caches.iter_mut().for_each(|cache| cache.expect(&[""]));
     subscriber.expect("PING", "PONG").await;
     writer.expect("PUBLISH news 1", "0").await;
-    assert!(subscriber.reply().await.is_none());
+    subscriber.expect_closed().await;
 }
 
 #[tokio::test]

@@ -42,7 +42,7 @@ async fn plaintext_needs_authentication_and_opens_no_other_port() {
 
     redis.expect("SUBSCRIBE news", "[subscribe, news, 1]").await;
     assert!(admin("user rotate default --password-stdin", "new") && admin("user retire default", ""));
-    assert!(redis.reply().await.is_none());
+    redis.expect_closed().await;
 }
 
 #[tokio::test]

@@ -25,10 +25,15 @@ pub async fn fill(redis: &mut Redis, count: usize) -> Vec<String> {
 
 /// The names of [`fill`] in order.
 pub async fn scan(redis: &mut Redis) -> Vec<String> {
+    scan_with(redis, "").await
+}
+
+/// Like [`scan`], with further options of `SCAN`.
+pub async fn scan_with(redis: &mut Redis, options: &str) -> Vec<String> {
     let mut names = vec![];
     let mut cursor = "0".to_owned();
     loop {
-        let reply = redis.pipeline(&[format!("SCAN {cursor} MATCH key*")]).await.remove(0);
+        let reply = redis.pipeline(&[format!("SCAN {cursor} MATCH key* {options}")]).await.remove(0);
         assert!(matches!(reply, Reply::Array(_)), "{reply}");
         let mut page = leaves(&reply);
         cursor = page.remove(0);

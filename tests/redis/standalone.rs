@@ -8,10 +8,12 @@ mod operations;
 mod rehearsal;
 mod shortcuts;
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::io;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 
 use kv::testing::free_addresses;
 use kv_test_support::assertions::assert_contains;
@@ -19,7 +21,7 @@ use kv_test_support::libraries::{SCRIPTS, command, has, libraries};
 use kv_test_support::process::Cluster;
 use kv_test_support::programs::{Process, built};
 use kv_test_support::resp::Redis;
-use kv_test_support::wait::{until_ok, until_true};
+use kv_test_support::wait::{until, until_ok, until_true};
 use tempfile::TempDir;
 
 use super::job_queues::Queue;
@@ -78,6 +80,25 @@ impl Server {
         Redis::connect(&self.address).await
     }
 
+    /// The output of a start that must fail. The previous process keeps running.
+    async fn refusal(&self, options: &str) -> String {
+        let (reader, writer) = io::pipe().unwrap();
+        let child = self.command(options).stdout(writer.try_clone().unwrap()).stderr(writer).spawn().unwrap();
+        let mut process = Process(child);
+        let status = until("the server refuses to start", async || process.0.try_wait().unwrap()).await;
+        assert!(!status.success(), "{options}");
+        io::read_to_string(reader).unwrap()
+    }
+
+    async fn wait_for_exit(&mut self) -> ExitStatus {
+        let mut process = self.process.take().unwrap();
+        until("the server stops", async || process.0.try_wait().unwrap()).await
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.path("log")).unwrap()
+    }
+
     fn run(&self, program: impl AsRef<Path>, arguments: &str) -> Result<String, String> {
         output(Command::new(program.as_ref()).args(arguments.split(' ')).current_dir(&self.directory))
     }
@@ -92,6 +113,12 @@ impl Server {
     fn admin(&self, arguments: &str) -> Result<String, String> {
         self.run(built("kv-cli"), &format!("--node-dir . {arguments}"))
     }
+}
+
+async fn info(redis: &mut Redis) -> BTreeMap<String, String> {
+    let text = redis.last_reply("INFO").await;
+    let fields = text.split("\\r\\n").filter_map(|line| line.split_once(':'));
+    fields.map(|(name, value)| (name.into(), value.into())).collect()
 }
 
 /// Starts three nodes, and returns them with their options. Only the first start of the first has `first_options`.
@@ -121,7 +148,7 @@ async fn directives_apply_to_every_database_and_follow_changes() {
         server.run(built("kv-cli"), &format!("--config dump.kv/node.toml{tls} read a --bucket db1")).unwrap_err();
     }
     server.admin("read a --bucket db1").unwrap();
-    assert_contains(&output(&mut server.command("--port 0 --unixsocket s")).unwrap_err(), &["another server uses"]);
+    assert_contains(&server.refusal("--port 0 --unixsocket s").await, &["another server uses"]);
 
     server.start("--databases 1").await.expect("SELECT 1", "-ERR").await;
     let mut redis = server.start("--databases 3 --timeout 2 --pidfile pid").await;
@@ -129,28 +156,27 @@ async fn directives_apply_to_every_database_and_follow_changes() {
     redis.expect("CONFIG GET notify*", "[notify-keyspace-events, ]").await;
     redis.expect("SELECT 2; EVAL return(1) 2 a b", "1").await;
     redis.expect("SUBSCRIBE news", "[subscribe, news, 1]").await;
-    assert!(Redis::connect(&server.address).await.reply().await.is_none());
+    Redis::connect(&server.address).await.expect_closed().await;
     assert!(server.path("pid").exists());
     redis.expect("RESET", "RESET").await;
     assert!(redis.ask_all(&["SHUTDOWN NOSAVE"]).await.is_none());
     assert!(!server.path("pid").exists());
-    assert!(server.process.unwrap().0.wait().unwrap().success());
+    assert!(server.wait_for_exit().await.success());
 }
 
 #[tokio::test]
 async fn only_the_first_complete_start_loads_the_dump() {
     let dump = |name: &[u8]| [b"REDIS0009\xfe\x01\x00\x01a\x03old\x00", name, b"\x011\xff\0\0\0\0\0\0\0\0"].concat();
     let mut server = Server::new();
-    let refusal = |options| output(&mut server.command(options)).unwrap_err();
     fs::create_dir_all(server.path("dump.kv/data/lost+found")).unwrap();
     // KV cannot store a key with an empty name.
     fs::write(server.path("dump.rdb"), dump(b"\x01x\x011\x00\x00")).unwrap();
-    assert_contains(&refusal("--databases 2 --daemonize yes"), &["not loaded completely"]);
+    assert_contains(&server.refusal("--databases 2 --daemonize yes").await, &["not loaded completely"]);
     assert!(!server.path("dump.kv/certs/admin.pem").exists());
     fs::write(server.path("dump.rdb"), dump(b"\x01b")).unwrap();
-    assert_contains(&refusal("--databases 1"), &["database 1"]);
+    assert_contains(&server.refusal("--databases 1").await, &["database 1"]);
     fs::write(server.path("appendonly.aof"), "*").unwrap();
-    assert_contains(&refusal(""), &["AOF", "appendonly yes"]);
+    assert_contains(&server.refusal("").await, &["AOF", "appendonly yes"]);
     fs::remove_file(server.path("appendonly.aof")).unwrap();
 
     let mut redis = server.start("--databases 2").await;
@@ -162,10 +188,10 @@ async fn only_the_first_complete_start_loads_the_dump() {
 
     server.process = None;
     fs::write(server.path("dump.kv/loading"), "").unwrap();
-    assert_contains(&output(&mut server.command("")).unwrap_err(), &["To keep the data"]);
+    assert_contains(&server.refusal("").await, &["To keep the data"]);
     fs::remove_file(server.path("dump.kv/loading")).unwrap();
     fs::remove_dir_all(server.path("dump.kv/data")).unwrap();
-    assert_contains(&output(&mut server.command("")).unwrap_err(), &["data is missing"]);
+    assert_contains(&server.refusal("").await, &["data is missing"]);
     server.start("--databases 2 --new-disk").await.expect("SELECT 1; DBSIZE", "0").await;
     server.process = None;
     fs::remove_dir_all(server.path("dump.kv")).unwrap();
@@ -178,7 +204,7 @@ async fn a_lost_certificate_costs_no_data() {
     server.start("--databases 1").await.expect("SET a 1", "OK").await;
     server.process = None;
     fs::remove_file(server.path("dump.kv/certs/node1.pem")).unwrap();
-    assert_contains(&output(&mut server.command("")).unwrap_err(), &["dump.kv/certs away"]);
+    assert_contains(&server.refusal("").await, &["dump.kv/certs away"]);
     fs::rename(server.path("dump.kv/certs"), server.path("old")).unwrap();
     server.start("--databases 1").await.expect("GET a", "1").await;
     server.admin("read a").unwrap();
@@ -238,7 +264,7 @@ async fn one_node_grows_to_three() {
     servers[0].start(&joining(0)).await.expect("AUTH pw; SELECT 1; LPOP jobs", "b").await;
     servers[2].admin("cluster status").unwrap();
     servers[2].process = None;
-    assert_contains(&output(&mut servers[2].command(common)).unwrap_err(), &["--kv-join"]);
+    assert_contains(&servers[2].refusal(common).await, &["--kv-join"]);
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kv_test_support::files;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::resp::{Redis, Reply, encode};
-use kv_test_support::wait::{until_ok, until_true};
+use kv_test_support::wait::{SOON, until_ok, until_true, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -122,7 +122,7 @@ async fn a_command_over_many_keys_of_an_ordinary_bucket_ends_within_its_limit() 
             .replace("IDS", &"0 ".repeat(KEYS))
             .replace("KEYS", &String::from_iter((0..KEYS).map(key)));
         let before = nodes.cpu_ticks(1);
-        let reply = redis.ask(&command).await;
+        let reply = redis.last_reply(&command).await;
         let cpu_ms = 10 * (nodes.cpu_ticks(1) - before);
         let report = format!("{call}: {cpu_ms} ms, {}", &reply[..reply.len().min(80)]);
         println!("{report}");
@@ -176,7 +176,7 @@ async fn a_client_that_closes_its_sending_side_gets_all_replies_but_no_endless_r
             stream.write_all(&commands.map(encode).concat()).await.unwrap();
             stream.shutdown().await.unwrap();
             let mut replies = String::new();
-            stream.read_to_string(&mut replies).await.unwrap();
+            within(SOON, "the replies", stream.read_to_string(&mut replies)).await.unwrap();
             // A read that travels with a write ends only at its time limit.
             assert!(replies.starts_with("+OK\r\n+OK\r\n-ERR") && replies.contains("was stopped"), "{replies}");
             assert!(replies.ends_with("\r\n:2\r\n"), "{replies}");
@@ -220,7 +220,7 @@ async fn a_write_whose_indexes_take_too_long_changes_nothing() {
     for index in 0..50 {
         store(redis, &format!("FT.DROPINDEX i{index}; FT.CREATE i{index} SCHEMA{fields}")).await;
     }
-    let reply = redis.ask(&format!("HSET hash x {}", "word,".repeat(200_000))).await;
+    let reply = redis.last_reply(&format!("HSET hash x {}", "word,".repeat(200_000))).await;
     assert!(reply.contains("was stopped") && reply.contains("fewer indexes"), "{reply}");
     redis.expect("EXISTS hash", "0").await;
     redis.expect("FT.SEARCH i0 *", "[0]").await;

@@ -39,6 +39,11 @@ impl Redis {
         assert_eq!(self.next().await.to_string().replace('"', ""), expected);
     }
 
+    /// Asserts that the node closes the connection without another reply.
+    pub async fn expect_closed(&mut self) {
+        assert_eq!(within(SOON, "the end of the connection", self.reply()).await, None);
+    }
+
     /// Asserts the result of [`Redis::last_reply`]. An expected error matches as a prefix.
     pub async fn expect(&mut self, commands: &str, expected: &str) {
         let reply = self.last_reply(commands).await;

@@ -9,16 +9,12 @@ use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::{Redis, encode};
 use kv_test_support::wait::until_true;
 
-use super::{Server, grow, output};
+use super::{Server, grow};
 
 impl Server {
     async fn start_with_file(&mut self, lines: &[&str]) -> Redis {
         fs::write(self.path("access.conf"), lines.join("\n")).unwrap();
         self.start("--databases 1 --include access.conf").await
-    }
-
-    fn log(&self) -> String {
-        fs::read_to_string(self.path("log")).unwrap()
     }
 }
 
@@ -39,7 +35,7 @@ async fn a_renamed_command_has_only_its_new_name() {
     redis.expect("MGET a a", "[1, 1]").await;
     redis.expect("COMMAND INFO flushdb get", "[nil, nil]").await;
     redis.expect("COMMAND LIST FILTERBY PATTERN flush*", "[flushall]").await;
-    assert_contains(&output(&mut server.command("--rename-command nothing x")).unwrap_err(), &["no command"]);
+    assert_contains(&server.refusal("--rename-command nothing x").await, &["no command"]);
 }
 
 #[tokio::test]
@@ -85,7 +81,7 @@ async fn an_acl_file_is_loaded_whole_and_saved() {
     app.expect("AUTH app any; GET a", "nil").await;
     fs::write(&file, "user one on\n").unwrap();
     redis.expect("ACL LOAD; ACL USERS", "[default, one]").await;
-    assert!(app.reply().await.is_none());
+    app.expect_closed().await;
 
     redis.expect("ACL SETUSER app; ACL SAVE", "OK").await;
     fs::write(&file, "user one on\n").unwrap();

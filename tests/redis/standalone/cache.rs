@@ -11,22 +11,16 @@ async fn fill(redis: &mut Redis, prefix: &str, count: usize, options: &str) {
     redis.ask_all(&commands).await.unwrap();
 }
 
-async fn info(redis: &mut Redis, field: &str) -> u64 {
-    let text = redis.ask("INFO").await.replace("\\r\\n", "\n");
-    let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    value.unwrap_or_else(|| panic!("no {field} in {text}")).trim().parse().unwrap()
+async fn info_number(redis: &mut Redis, field: &str) -> u64 {
+    info(redis).await[field].parse().unwrap()
 }
 
 async fn until_within_limit(redis: &mut Redis) {
-    until_true("the databases fit", async || info(redis, "used_memory").await <= LIMIT).await;
-}
-
-fn log_of(server: &Server) -> String {
-    fs::read_to_string(server.path("log")).unwrap()
+    until_true("the databases fit", async || info_number(redis, "used_memory").await <= LIMIT).await;
 }
 
 fn assert_no_limit_warnings(server: &Server) {
-    let log = log_of(server);
+    let log = server.log();
     let is_about_limit = |line: &str| ["maxmemory", "max_bytes", "eviction"].iter().any(|word| line.contains(word));
     assert!(!log.lines().any(|line| line.contains("WARN") && is_about_limit(line)), "{log}");
 }
@@ -43,7 +37,7 @@ async fn a_changed_policy_leaves_a_raised_limit() {
     redis.expect("CONFIG SET maxmemory 1mb", "OK").await;
     let mut redis = server.start("--maxmemory 10kb --maxmemory-policy volatile-lru").await;
     redis.expect("CONFIG GET maxmemory-policy", "[maxmemory-policy, volatile-lru]").await;
-    assert_eq!(info(&mut redis, "maxmemory").await, 1 << 20);
+    assert_eq!(info_number(&mut redis, "maxmemory").await, 1 << 20);
 }
 
 #[tokio::test]
@@ -53,12 +47,12 @@ async fn one_database_can_use_up_maxmemory_for_all() {
     redis.expect("SET a 1; SELECT 1; SET a 1; SELECT 2; SETRANGE large 20000 x", "20001").await;
     for database in 0..4 {
         redis.expect(&format!("SELECT {database}; SET b 1"), "-OOM").await;
-        assert!((20_000..21_000).contains(&info(&mut redis, "used_memory").await));
-        assert_eq!(info(&mut redis, "maxmemory").await, 10_240);
+        assert!((20_000..21_000).contains(&info_number(&mut redis, "used_memory").await));
+        assert_eq!(info_number(&mut redis, "maxmemory").await, 10_240);
     }
     redis.expect("SELECT 2; DEL large; SELECT 1; SET b 1", "OK").await;
-    assert!(info(&mut redis, "used_memory").await < 1000);
-    assert!(info(&mut redis, "used_memory_peak").await > 20_000);
+    assert!(info_number(&mut redis, "used_memory").await < 1000);
+    assert!(info_number(&mut redis, "used_memory_peak").await > 20_000);
     redis.expect("CONFIG SET maxmemory 1; SET c 1", "-OOM").await;
     redis.expect("CONFIG SET maxmemory 0; SET c 1", "OK").await;
     redis.expect("CONFIG SET maxmemory much", "-ERR").await;
@@ -83,13 +77,13 @@ async fn the_oldest_keys_of_any_database_are_evicted() {
         redis.last_reply("SELECT 1; DBSIZE").await == "0"
     })
     .await;
-    assert!(info(&mut redis, "used_memory").await > LIMIT / 2);
+    assert!(info_number(&mut redis, "used_memory").await > LIMIT / 2);
 
     // A restart keeps what `CONFIG SET` has changed, unless the directive has changed too.
-    assert_eq!(info(&mut server.start(options).await, "maxmemory").await, LIMIT);
-    assert_contains(&log_of(&server), &["differ from the directives"]);
+    assert_eq!(info_number(&mut server.start(options).await, "maxmemory").await, LIMIT);
+    assert_contains(&server.log(), &["differ from the directives"]);
     for _ in 0..2 {
-        assert_eq!(info(&mut server.start("--maxmemory 1mb").await, "maxmemory").await, 1 << 20);
+        assert_eq!(info_number(&mut server.start("--maxmemory 1mb").await, "maxmemory").await, 1 << 20);
         assert_no_limit_warnings(&server);
     }
 }
@@ -102,7 +96,7 @@ async fn a_burst_of_writes_waits_for_another_database_to_evict() {
         redis.expect(&format!("SELECT {database}"), "OK").await;
         fill(&mut redis, "page", 300, "").await;
     }
-    let peak = info(&mut redis, "used_memory_peak").await;
+    let peak = info_number(&mut redis, "used_memory_peak").await;
     assert!((LIMIT / 2..LIMIT * 3 / 2).contains(&peak), "{peak}");
 }
 
@@ -137,7 +131,7 @@ async fn the_first_load_never_evicts() {
     fs::write(server.path("dump.rdb"), dump).unwrap();
     let options = "--databases 1025 --maxmemory-policy allkeys-lru --maxmemory";
     for _ in 0..2 {
-        let refusal = output(&mut server.command(&format!("{options} 100"))).unwrap_err() + &log_of(&server);
+        let refusal = server.refusal(&format!("{options} 100")).await + &server.log();
         assert_contains(&refusal, &["All keys have been kept", "Raise maxmemory to at least 1mb"]);
     }
     let mut redis = server.start(&format!("{options} 1mb")).await;
@@ -162,7 +156,7 @@ async fn a_database_has_no_group_until_its_first_write() {
     subscriber.expect("SUBSCRIBE __keyevent@1024__:set", "[subscribe, __keyevent@1024__:set, 1]").await;
     let mut other = Redis::connect(&server.address).await;
     other.expect("SELECT 1024; SET a 1", "OK").await;
-    assert_contains(&subscriber.reply().await.unwrap().to_string(), &["message"]);
+    assert_contains(&subscriber.next().await.to_string(), &["message"]);
     redis.expect("MULTI; SET a 2; EXEC; GET a", "1").await;
 
     redis.expect("COPY a a DB 20; MOVE a 21", "1").await;
@@ -241,7 +235,7 @@ async fn tracking_covers_a_database_that_is_created_later() {
     let mut writer = Redis::connect(&server.address).await;
     assert_eq!(groups(&mut writer).await, 1);
     writer.expect("SELECT 900; SET a 1", "OK").await;
-    assert_contains(&redis.reply().await.unwrap().to_string(), &["invalidate"]);
+    assert_contains(&redis.next().await.to_string(), &["invalidate"]);
 }
 
 #[tokio::test]
@@ -254,7 +248,7 @@ async fn three_nodes_share_the_limit_and_create_databases_while_one_is_down() {
         until_within_limit(&mut redis).await;
     }
     let mut redis = Redis::connect(&servers[0].address).await;
-    assert!(info(&mut redis, "used_memory").await > LIMIT / 2);
+    assert!(info_number(&mut redis, "used_memory").await > LIMIT / 2);
     redis.expect("CONFIG SET maxmemory 0", "OK").await;
 
     servers[2].process = None;
@@ -277,8 +271,8 @@ async fn a_new_node_keeps_the_separate_limits_of_an_older_cluster() {
     let mut redis = servers[0].start(&format!("{} --kv-behavior redis", restarts[0])).await;
     redis.expect("CONFIG SET maxmemory 1mb", "OK").await;
     servers[1].start(&restarts[1]).await;
-    until_true("the limit is unchanged", async || info(&mut redis, "maxmemory").await == 1 << 20).await;
-    assert_contains(&log_of(&servers[1]), &["differ from the directives"]);
+    until_true("the limit is unchanged", async || info_number(&mut redis, "maxmemory").await == 1 << 20).await;
+    assert_contains(&servers[1].log(), &["differ from the directives"]);
 }
 
 #[tokio::test]
@@ -297,17 +291,17 @@ async fn a_directive_switches_between_separate_limits_and_a_shared_one() {
         ("10kb --kv-behavior redis", "All keys have been kept"),
         ("20kb --kv-behavior redis --databases 8", "'db5' cannot become transactional"),
     ] {
-        let refusal = output(&mut server.command(&format!("{options} {more}"))).unwrap_err() + &log_of(&server);
+        let refusal = server.refusal(&format!("{options} {more}")).await + &server.log();
         assert_contains(&refusal, &[reason]);
         assert!(!refusal.contains("kv-server rescue"), "{refusal}");
     }
     server.start(&format!("{options} 10kb")).await.expect("EXISTS a; SELECT 1; EXISTS a", "1").await;
     let mut redis = server.start(&format!("{options} 20kb --kv-behavior redis --databases 5")).await;
-    assert!(info(&mut redis, "used_memory").await > 16_000);
+    assert!(info_number(&mut redis, "used_memory").await > 16_000);
     redis.expect("SELECT 4; EVAL \"return redis.call('mset', 'a', 1, 'b', 2)\" 0", "OK").await;
     assert_no_limit_warnings(&server);
 
     let mut redis = server.start(&format!("{options} 10kb --kv-behavior 0.1.6")).await;
-    assert!(info(&mut redis, "used_memory").await < 9000);
+    assert!(info_number(&mut redis, "used_memory").await < 9000);
     redis.expect("EXISTS a", "1").await;
 }

@@ -22,7 +22,7 @@ async fn a_running_copy_and_its_original_are_independent() {
     original.start("--databases 2").await.expect("GET key", "new").await;
     redis.expect("GET key", "old").await;
     for server in [&original, &copy] {
-        let log = fs::read_to_string(server.path("log")).unwrap();
+        let log = server.log();
         assert!(!log.contains("clone") && !log.contains("quarantined"), "{log}");
     }
 }

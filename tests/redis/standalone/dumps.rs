@@ -14,14 +14,10 @@ const OPTIONS: &str = "--databases 2";
 impl Server {
     /// Returns whether the exit code is 0.
     async fn shut_down(&mut self, command: &str) -> bool {
-        assert!(Redis::connect(&self.address).await.ask_all(&[command]).await.is_none());
-        self.process.take().unwrap().0.wait().unwrap().success()
-    }
-
-    /// Kills the previous process.
-    fn refusal(&mut self, options: &str) -> String {
-        self.process = None;
-        output(&mut self.command(options)).unwrap_err()
+        let mut redis = Redis::connect(&self.address).await;
+        redis.send(&encode(command)).await;
+        redis.expect_closed().await;
+        self.wait_for_exit().await.success()
     }
 
     /// Another server, which has loaded a copy of the file.
@@ -110,7 +106,7 @@ async fn the_last_dump_has_every_acknowledged_write() {
         acknowledged
     };
     let stop = async { Redis::connect(&server.address).await.ask_all(&["SHUTDOWN SAVE"]).await };
-    let (acknowledged, reply) = tokio::join!(write, stop);
+    let (acknowledged, reply) = within(SOON, "the shutdown", async { tokio::join!(write, stop) }).await;
     assert!(reply.is_none());
     let (_copy, mut loaded) = server.load_copy("dump.rdb").await;
     assert!(loaded.last_reply("GET count").await.parse::<u64>().unwrap() >= acknowledged);
@@ -166,13 +162,15 @@ async fn another_dump_replaces_only_data_that_was_saved() {
     // Even the last dump is a restore if it is put back.
     Redis::connect(&server.address).await.expect("SET state unsaved", "OK").await;
     put_back(&backup);
-    assert_contains(&server.refusal(OPTIONS), &["To keep KV's data", "To load Redis's data"]);
+    server.process = None;
+    assert_contains(&server.refusal(OPTIONS).await, &["To keep KV's data", "To load Redis's data"]);
     fs::remove_file(&dump).unwrap();
     server.start(OPTIONS).await.expect("SAVE; GET state", "unsaved").await;
 
     // A load that fails gives the earlier data back.
     put_back(&backup[..backup.len() - 3]);
-    assert_contains(&server.refusal(OPTIONS), &["invalid RDB file", "earlier data"]);
+    server.process = None;
+    assert_contains(&server.refusal(OPTIONS).await, &["invalid RDB file", "earlier data"]);
     fs::remove_file(&dump).unwrap();
     server.start(OPTIONS).await.expect("GET state", "unsaved").await;
     assert!(server.shut_down("SHUTDOWN").await);
@@ -251,7 +249,7 @@ async fn a_missing_record_of_the_behavior_does_not_end_the_saves() {
     server.start(OPTIONS).await;
     assert!(server.shut_down("SHUTDOWN SAVE").await);
     fs::remove_file(server.path("dump.kv/behavior")).unwrap();
-    assert_contains(&server.refusal(OPTIONS), &["missing", "kv-behavior redis"]);
+    assert_contains(&server.refusal(OPTIONS).await, &["missing", "kv-behavior redis"]);
     server.start(&format!("{OPTIONS} --kv-behavior redis")).await.expect("SAVE", "OK").await;
 }
 
@@ -264,7 +262,7 @@ async fn a_restore_beyond_maxmemory_can_be_undone() {
     server.start(options).await.expect("SET own 1", "OK").await;
     assert!(server.shut_down("SHUTDOWN").await);
     fs::rename(source.path("dump.rdb"), server.path("dump.rdb")).unwrap();
-    assert_contains(&server.refusal(options), &["Raise maxmemory", "earlier data"]);
+    assert_contains(&server.refusal(options).await, &["Raise maxmemory", "earlier data"]);
     fs::remove_file(server.path("dump.rdb")).unwrap();
     server.start(options).await.expect("KEYS *", "[own]").await;
 }
@@ -300,7 +298,7 @@ async fn redis_cli_gets_a_dump_and_a_replica_is_refused() {
 
     redis.send(&[encode("PSYNC ? -1"), encode("SYNC")].concat()).await;
     redis.expect_next("-ERR KV cannot be the primary of a Redis replica. Use `redis-cli --rdb` for a copy").await;
-    assert!(redis.reply().await.is_none());
+    redis.expect_closed().await;
 }
 
 #[tokio::test]

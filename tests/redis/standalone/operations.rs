@@ -1,6 +1,5 @@
 //! The process, monitoring and administration of `kv-server redis`.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
@@ -11,7 +10,7 @@ use kv_test_support::programs::{Process, built};
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::{until_listening, until_true};
 
-use super::{Server, output, port_of};
+use super::{Server, info, output, port_of};
 
 const ENTRY_POINT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/config/redis-entrypoint.sh");
 
@@ -34,19 +33,9 @@ impl Server {
         command.args(["--bind", "127.0.0.1", "--port", port_of(&self.address)]).env_remove("RUST_LOG").stdout(log);
         self.process = Some(Process(command.current_dir(&self.directory).spawn().unwrap()));
         until_listening(&self.address).await;
-        until_true("the server is ready", async || self.logged().contains("Ready to accept")).await;
+        until_true("the server is ready", async || self.log().contains("Ready to accept")).await;
         Redis::connect(&self.address).await
     }
-
-    fn logged(&self) -> String {
-        fs::read_to_string(self.path("log")).unwrap()
-    }
-}
-
-async fn info(redis: &mut Redis) -> BTreeMap<String, String> {
-    let text = redis.last_reply("INFO").await;
-    let fields = text.split("\\r\\n").filter_map(|line| line.split_once(':'));
-    fields.map(|(name, value)| (name.into(), value.into())).collect()
 }
 
 #[tokio::test]
@@ -159,7 +148,7 @@ async fn a_cache_runs_in_a_read_only_directory() {
     assert_contains(&refusal.unwrap_err(), &["run in memory"]);
     let mut redis = server.start_through(&mut read_only("")).await;
     redis.expect("RPUSH jobs a b; LPOP jobs", "a").await;
-    assert_contains(&server.logged(), &["in memory only"]);
+    assert_contains(&server.log(), &["in memory only"]);
     // A stop that was told to save must not discard the only copy.
     redis.expect("SHUTDOWN SAVE", "-ERR Errors trying to SHUTDOWN").await;
     redis.expect("LRANGE jobs 0 -1", "[b]").await;

@@ -113,7 +113,7 @@ impl Server {
 
     async fn stop(&mut self) {
         self.signal(Signal::TERM);
-        assert!(until("the server stops", async || self.process.as_mut()?.0.try_wait().unwrap()).await.success());
+        assert!(self.wait_for_exit().await.success());
     }
 
     async fn restart(&mut self, options: &str) {
@@ -261,7 +261,7 @@ async fn a_redis_with_an_aof_and_users_grows_is_resharded_and_returns() {
     // docs/operations/dumps.md
     let mut redis = Redis::connect(&servers[0].address).await;
     assert!(redis.ask_all(&["AUTH pw", "SHUTDOWN SAVE"]).await.is_none());
-    assert!(until("the node stops", async || servers[0].process.as_mut()?.0.try_wait().unwrap()).await.success());
+    assert!(servers[0].wait_for_exit().await.success());
     let _returned = servers[0].start_redis(options).await;
     application.work().await;
     check(&mut application, &servers[0]).await;

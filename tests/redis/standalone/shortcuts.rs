@@ -133,15 +133,14 @@ async fn the_log_says_how_to_follow_a_relaxed_appendfsync() {
     for (value, policy) in [("everysec", "interval"), ("no", "never")] {
         let mut redis = server.start(&format!("--appendfsync {value}")).await;
         let advice = format!("kv-set storage.sync {policy}");
-        let log = || fs::read_to_string(server.path("log")).unwrap();
-        until_true("the disk is measured", async || log().contains(&advice)).await;
-        assert_contains(&log(), &["every write waits for an fsync", "ms on this disk"]);
+        until_true("the disk is measured", async || server.log().contains(&advice)).await;
+        assert_contains(&server.log(), &["every write waits for an fsync", "ms on this disk"]);
         redis.expect("CONFIG GET appendfsync", "[appendfsync, always]").await;
 
         let mut redis = server.start(&format!("--appendfsync {value} --{advice}")).await;
         redis.expect("CONFIG GET appendfsync", &format!("[appendfsync, {value}]")).await;
         redis.expect(&format!("CONFIG SET appendfsync {value}"), "OK").await;
         redis.expect("CONFIG SET appendfsync always", "-ERR").await;
-        assert!(!fs::read_to_string(server.path("log")).unwrap().contains("appendfsync"));
+        assert!(!server.log().contains("appendfsync"));
     }
 }

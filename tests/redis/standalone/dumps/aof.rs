@@ -57,17 +57,17 @@ async fn only_the_last_file_may_be_cut() {
         |suffix: &str, bytes: &[u8]| fs::write(directory.join(format!("appendonly.aof.{suffix}")), bytes).unwrap();
     let whole = commands("SELECT 1; SET a 1; FLUSHALL; SET b 1");
     write("1.base.aof", &whole[..whole.len() - 1]);
-    assert_contains(&server.refusal(AOF), &["manifest", "missing"]);
+    assert_contains(&server.refusal(AOF).await, &["manifest", "missing"]);
     write("manifest", b"file appendonly.aof.1.base.aof seq 1 type b\nfile appendonly.aof.1.incr.aof seq 1 type i\n");
-    assert_contains(&server.refusal(AOF), &["another file follows"]);
+    assert_contains(&server.refusal(AOF).await, &["another file follows"]);
     write("1.base.aof", &whole);
-    assert_contains(&server.refusal(AOF), &["appendonly.aof.1.incr.aof"]);
+    assert_contains(&server.refusal(AOF).await, &["appendonly.aof.1.incr.aof"]);
     write("1.incr.aof", &[commands("SET c 1"), vec![0; 9]].concat());
-    assert_contains(&server.refusal(AOF), &["redis-check-aof"]);
+    assert_contains(&server.refusal(AOF).await, &["redis-check-aof"]);
     write("1.incr.aof", &commands("SET c 1; SECRET d 1"));
-    assert_contains(&server.refusal(AOF), &["'secret' is unknown"]);
+    assert_contains(&server.refusal(AOF).await, &["'secret' is unknown"]);
     write("1.incr.aof", &commands("SET c 1; MULTI; SET d 1; SWAPDB 0 1"));
-    assert_contains(&server.refusal(&format!("{AOF} --aof-load-truncated no")), &["aof-load-truncated yes"]);
+    assert_contains(&server.refusal(&format!("{AOF} --aof-load-truncated no")).await, &["aof-load-truncated yes"]);
 
     let mut redis = server.start(AOF).await;
     redis.expect("KEYS *", "[c]").await;
