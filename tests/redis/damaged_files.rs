@@ -3,6 +3,7 @@
 mod every_file;
 mod journals;
 mod last_copies;
+mod older_files;
 mod rescue;
 
 use std::fs;
@@ -66,6 +67,16 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 
 fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+}
+
+fn remove(path: &Path) {
+    assert!(Command::new("rm").arg("-rf").arg(path).status().unwrap().success());
+}
+
+fn replace(from: &Path, to: &Path) {
+    assert!(to.exists(), "{} is missing", to.display());
+    remove(to);
+    copy(from, to);
 }
 
 fn value(key: u32, round: u32) -> String {

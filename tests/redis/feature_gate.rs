@@ -1,5 +1,7 @@
 //! New formats need every member to be upgraded, and then exclude older releases.
 
+use std::fs;
+
 use kv::client::{Client, ClientError};
 use kv_core::collection::{Collection, Kind, MARKER};
 use kv_core::key::Key;
@@ -114,4 +116,36 @@ async fn a_node_can_return_to_the_previous_release_until_the_last_member_is_upgr
     nodes.run_all().await;
     nodes.connect(1).await.expect("KV.QUORUM R 3; HLEN hash", "1000").await;
     assert!(!nodes.cluster.log(1).contains(ENABLED));
+}
+
+#[tokio::test]
+async fn the_previous_release_refuses_a_directory_once_every_member_is_upgraded() {
+    let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
+    let mut nodes = Nodes::start_mixed(&[2, 3], &released).await;
+    nodes.connect(1).await.expect("KV.QUORUM W 3; SET key value", "OK").await;
+    let identity = nodes.cluster.data(1).join("store.toml");
+    assert!(fs::read_to_string(&identity).unwrap().contains("format = 4"));
+
+    for id in 2..=3 {
+        nodes.cluster.stop(id).await;
+    }
+    nodes.run_all().await;
+    for id in 1..=3 {
+        nodes.cluster.until_logged(id, UPGRADED).await;
+    }
+    nodes.cluster.stop(1).await;
+    let before = fs::read(&identity).unwrap();
+    nodes.cluster.run_program(1, &released);
+    assert!(!nodes.cluster.wait_for_end(1).await.success());
+    nodes.cluster.until_logged(1, "has format 5").await;
+    assert_eq!(fs::read(&identity).unwrap(), before);
+    nodes.run_all().await;
+    nodes.connect(1).await.expect("KV.QUORUM R 3; GET key", "value").await;
+}
+
+#[tokio::test]
+async fn a_new_single_node_has_the_newest_format_before_it_acknowledges_a_write() {
+    let nodes = Nodes::start_single_transactional().await;
+    nodes.connect(1).await.expect("SET key value", "OK").await;
+    assert!(fs::read_to_string(nodes.cluster.data(1).join("store.toml")).unwrap().contains("format = 5"));
 }

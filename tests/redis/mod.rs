@@ -8,14 +8,13 @@
 //! - [`transactional`], [`transactional_reads`] and [`transactional_faults`] cover transactional buckets.
 //! - [`shards`] and [`shard_faults`] cover those with several shards.
 //! - [`small_changes`] covers their paged strings and log deltas.
-//! - [`damaged_files`] covers lost, truncated, corrupt and unreadable files.
-//! - [`older_files`] covers older versions of files, and directories that a release must refuse.
+//! - [`damaged_files`] covers lost, truncated, corrupt, unreadable and older files.
 //! - [`full_disks`] covers the reads of transactional buckets that cannot write.
 //! - [`impaired`] covers cordons and bad links.
 //! - [`isolation`] covers what one client can cost the others, and [`containment`] the bugs that it can trigger.
 //! - [`time_limits`] covers what one command can cost.
 //! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
-//! - [`failover`] covers Sentinel and Cluster clients, and [`feature_gate`] streams during an upgrade.
+//! - [`failover`] covers Sentinel and Cluster clients, and [`feature_gate`] new formats during an upgrade.
 //! - [`max_bytes`], [`eviction`] and [`leader_zone`] cover those bucket properties.
 //! - [`monitoring`] covers `kv-cli top`, the commands for operators and the connection limit.
 //! - [`standalone`] covers `kv-server redis`, [`passwords`] `resp.plaintext`, and [`redirects`] `MOVED`.
@@ -75,7 +74,6 @@ mod modules;
 mod monitoring;
 mod newer_commands;
 mod notifications;
-mod older_files;
 mod ordering;
 mod passwords;
 mod pubsub;

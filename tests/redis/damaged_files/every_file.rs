@@ -70,10 +70,6 @@ fn list_cases(nodes: &Nodes, id: u32, rng: &mut StdRng) -> Vec<(PathBuf, Damage)
     cases
 }
 
-fn remove(path: &Path) {
-    assert!(Command::new("rm").arg("-rf").arg(path).status().unwrap().success());
-}
-
 /// Damages the last node.
 async fn damage_each_file(count: u32, second_round: SecondRound) {
     let mut nodes = prepare(count, second_round).await;
@@ -86,10 +82,7 @@ async fn damage_each_file(count: u32, second_round: SecondRound) {
         let file = nodes.cluster.data(count).join(&path);
         match damage {
             Damage::Fault(fault) => fault.inject(&file, &mut rng),
-            Damage::OlderVersion => {
-                remove(&file);
-                copy(&nodes.cluster.path("older").join(&path), &file);
-            }
+            Damage::OlderVersion => replace(&nodes.cluster.path("older").join(&path), &file),
         }
         fs::write(nodes.cluster.log_path(count), "").unwrap();
         if count == 1 {
@@ -101,8 +94,7 @@ async fn damage_each_file(count: u32, second_round: SecondRound) {
         }
         assert!(!nodes.cluster.log(count).contains("panicked"));
         nodes.cluster.stop_all(Signal::KILL);
-        remove(&nodes.cluster.root());
-        copy(&intact, &nodes.cluster.root());
+        replace(&intact, &nodes.cluster.root());
     }
 }
 

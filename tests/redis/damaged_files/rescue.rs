@@ -68,7 +68,10 @@ async fn node_with_everything() -> Nodes {
 
 fn export(nodes: &Nodes, backup: &str) -> Vec<String> {
     let export = |bucket| run(&mut nodes.cli(&["export", "--backup", backup, "--bucket", bucket])).1;
-    NAMES.map(export).into()
+    let exported = NAMES.map(export);
+    // Two exports that have failed would be equal.
+    assert!(!exported[0].is_empty(), "{backup} has no keys");
+    exported.into()
 }
 
 fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {

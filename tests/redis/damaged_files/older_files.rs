@@ -1,33 +1,17 @@
-//! A node never takes an older version of its files for the current one, and a release never opens a newer directory.
+//! A node never takes an older version of its files for the current one.
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
 
 use kv::core::id::NodeId;
-use kv_test_support::files;
 use kv_test_support::nodes::Nodes;
-use kv_test_support::programs::Release;
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::wait::until_true;
 use rustix::process::Signal;
 
+use super::{copy, durable_nodes, kill_and_flush, replace};
+
 const KEYS: u32 = 20;
 const RECORDS: &str = "engine/keyspaces/5";
-
-fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
-}
-
-async fn start(count: u32) -> Nodes {
-    let mut nodes = Nodes::prepare_exactly(count, "[timing]\npeer_timeout_ms = 10000\n");
-    files::append(&nodes.cluster.path("cluster.toml"), "[buckets.default]\ntransactions = true\n");
-    for id in 1..=count {
-        files::replace(&nodes.cluster.config(id), "\"never\"", "\"always\"");
-    }
-    nodes.run_all().await;
-    nodes
-}
 
 /// Sets every key to `value`, and leaves the killed nodes with that in their tables and no longer in their journals.
 async fn write_and_flush(nodes: &mut Nodes, value: &str) {
@@ -39,21 +23,16 @@ async fn write_and_flush(nodes: &mut Nodes, value: &str) {
     for id in nodes.cluster.ids() {
         nodes.cluster.patient_client().await.backup(&[NodeId(id)]).await.unwrap().release().await;
     }
-    nodes.cluster.stop_all(Signal::KILL);
-    for id in nodes.cluster.ids() {
-        let engine = nodes.cluster.data(id).join("engine");
-        let database = fjall::Database::builder(&engine).open().unwrap();
-        for name in database.list_keyspace_names() {
-            database.keyspace(&name, Default::default).unwrap().rotate_memtable_and_wait().unwrap();
-        }
-        drop(database);
-        fs::write(engine.join("0.jnl"), []).unwrap();
+    let count = nodes.addresses.len() as u32;
+    kill_and_flush(nodes, count);
+    for id in 1..=count {
+        fs::write(nodes.cluster.data(id).join("engine/0.jnl"), []).unwrap();
     }
 }
 
 /// Running nodes whose keys have the value `new`. The directories `old-ID` have the value `old`.
 async fn nodes_with_old_copies(count: u32) -> Nodes {
-    let mut nodes = start(count).await;
+    let mut nodes = durable_nodes(count, "", "[buckets.default]\ntransactions = true\n").await;
     write_and_flush(&mut nodes, "old").await;
     for id in 1..=count {
         copy(&nodes.cluster.data(id), &nodes.cluster.path(&format!("old-{id}")));
@@ -62,11 +41,6 @@ async fn nodes_with_old_copies(count: u32) -> Nodes {
     write_and_flush(&mut nodes, "new").await;
     nodes.run_all().await;
     nodes
-}
-
-fn replace(from: &Path, to: &Path) {
-    assert!(Command::new("rm").arg("-r").arg(to).status().unwrap().success());
-    copy(from, to);
 }
 
 /// Panics on any value but `new`.
@@ -124,36 +98,4 @@ async fn a_leader_with_older_tables_is_rebuilt_from_the_intact_replicas() {
     // The rebuilt replica now counts in the majority.
     nodes.cluster.kill(&[leader % 3 + 1]);
     until_new(&nodes, leader).await;
-}
-
-#[tokio::test]
-async fn the_previous_release_refuses_a_directory_once_every_member_is_upgraded() {
-    let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
-    let mut nodes = Nodes::start_mixed(&[2, 3], &released).await;
-    nodes.connect(1).await.expect("KV.QUORUM W 3; SET key value", "OK").await;
-    let identity = nodes.cluster.data(1).join("store.toml");
-    assert!(fs::read_to_string(&identity).unwrap().contains("format = 4"));
-
-    for id in 2..=3 {
-        nodes.cluster.stop(id).await;
-    }
-    nodes.run_all().await;
-    for id in 1..=3 {
-        nodes.cluster.until_logged(id, "upgraded the data directory to format 5").await;
-    }
-    nodes.cluster.stop(1).await;
-    let before = fs::read(&identity).unwrap();
-    nodes.cluster.run_program(1, &released);
-    assert!(!nodes.cluster.wait_for_end(1).await.success());
-    nodes.cluster.until_logged(1, "has format 5").await;
-    assert_eq!(fs::read(&identity).unwrap(), before);
-    nodes.run_all().await;
-    nodes.connect(1).await.expect("KV.QUORUM R 3; GET key", "value").await;
-}
-
-#[tokio::test]
-async fn a_new_single_node_has_the_newest_format_before_it_acknowledges_a_write() {
-    let nodes = Nodes::start_single_transactional().await;
-    nodes.connect(1).await.expect("SET key value", "OK").await;
-    assert!(fs::read_to_string(nodes.cluster.data(1).join("store.toml")).unwrap().contains("format = 5"));
 }
