@@ -150,8 +150,8 @@ macro_rules! once_failed_tests {
         $(#[test]
         fn $name() {
             let part = PARTS.iter().position(|name| *name == stringify!($name)).unwrap();
-            let seeds = super::ONCE_FAILED.iter().chain(super::FAILED_WITH_RESHARDING).copied().skip(part).step_by(PARTS.len());
-            super::assert_pass(&Vec::from_iter(seeds));
+            let seeds = super::ONCE_FAILED.iter().chain(super::FAILED_WITH_RESHARDING).copied();
+            super::assert_pass(&Vec::from_iter(seeds.skip(part).step_by(PARTS.len())));
         })*
     };
 }

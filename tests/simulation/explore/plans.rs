@@ -8,6 +8,7 @@ use std::time::Duration;
 use kv::config::SyncPolicy;
 use kv_checkers::history::Fault;
 use kv_core::bucket::{BucketSettings, CollectionMode, Conflict, QuorumSize};
+use kv_test_support::numbers::number;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -22,7 +23,6 @@ use crate::transaction_workload::Clients;
 use crate::workload::Character;
 use crate::zones::{Health, Zones};
 use crate::{collection_workload, merge_workload, redis_workload, transaction_workload};
-use kv_test_support::numbers::number;
 
 /// With [`Kind::ALL`], the faults that destroy no durable data.
 const TRANSIENT_FAULTS: [Kind; 20] = [
