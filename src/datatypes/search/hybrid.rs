@@ -186,15 +186,16 @@ impl Similarity {
             Some(radius) => {
                 request.sort_by = Some(DISTANCE.into());
                 let range = format!(":[VECTOR_RANGE {radius} ${VECTOR_PARAMETER}]=>{{$YIELD_DISTANCE_AS: {DISTANCE}}}");
-                (") @".into(), range)
+                ("@".into(), range)
             }
             None => {
                 let effort = self.ef_runtime.map_or(String::new(), |effort| format!("EF_RUNTIME {effort}"));
                 let count = self.neighbours.min(request.count);
-                (format!(")=>[KNN {count} @"), format!(" ${VECTOR_PARAMETER} {effort} AS {DISTANCE}]"))
+                (format!("=>[KNN {count} @"), format!(" ${VECTOR_PARAMETER} {effort} AS {DISTANCE}]"))
             }
         };
-        request.query = [b"(", &self.filter[..], before.as_bytes(), &field, after.as_bytes()].concat().into();
+        request.query = self.filter;
+        request.vector_clause = [before.as_bytes(), &field, after.as_bytes()].concat().into();
         Ok(request)
     }
 }

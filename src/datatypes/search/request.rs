@@ -62,6 +62,8 @@ pub struct Request {
     pub(crate) timeout_ms: usize,
     pub cursor: Option<CursorOptions>,
     pub(crate) query: Bytes,
+    /// For `VSIM`, whose `FILTER` is the query: a `KNN` clause or a vector range, in the syntax of a query.
+    pub(crate) vector_clause: Bytes,
     pub(crate) parameters: BTreeMap<Bytes, Bytes>,
     pub(crate) dialect: usize,
     pub(crate) is_verbatim: bool,

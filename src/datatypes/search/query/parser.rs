@@ -38,7 +38,7 @@ pub(super) struct Parser<'a> {
 }
 
 pub fn parse<'a>(request: &'a Request, schema: &'a Schema) -> Result<Query<'a>> {
-    allowance::spend(4 * request.query.len())?;
+    allowance::spend(4 * (request.query.len() + request.vector_clause.len()))?;
     let language = schema.analyzer.language();
     if request.language.as_ref().is_some_and(|other| !other.eq_ignore_ascii_case(language.as_bytes())) {
         return invalid(format!("a LANGUAGE other than the index's, which is {language}, is not supported"));
@@ -63,13 +63,19 @@ pub fn parse<'a>(request: &'a Request, schema: &'a Schema) -> Result<Query<'a>> 
         conditions: 0,
     };
     let root = if parser.peek().is_some() { parser.expression()? } else { None };
+    let mut all = vec![root.unwrap_or(Node::NOTHING).with_default_proximity(request.proximity)];
+    // The clause is scanned separately, so that no parenthesis or operator of the query can apply to it.
+    if !request.vector_clause.is_empty() {
+        parser.require_end()?;
+        parser.input = Scanner::new(&request.vector_clause);
+        if parser.input.peek() == Some(b'@') {
+            all.extend(parser.unary()?);
+        }
+    }
     if parser.input.eat_pair("=>", "[") {
         parser.nearest()?;
     }
-    if parser.peek().is_some() {
-        return parser.input.expected("the end of the query");
-    }
-    let mut all = vec![root.unwrap_or(Node::NOTHING).with_default_proximity(request.proximity)];
+    parser.require_end()?;
     for filter in &request.filters {
         parser.count_condition()?;
         let operands = Vec::from_iter(filter[1..].iter().map(|word| word.to_vec()));
@@ -90,6 +96,10 @@ impl<'a> Parser<'a> {
         let is_apostrophe = |byte| byte == b'\'' && self.request.dialect == 1;
         self.input.take_while(|byte| byte.is_ascii_control() || b" ,.!?/&#^+`".contains(&byte) || is_apostrophe(byte));
         self.input.peek()
+    }
+
+    fn require_end(&mut self) -> Result<()> {
+        if self.peek().is_some() { self.input.expected("the end of the query") } else { Ok(()) }
     }
 
     pub fn count_condition(&mut self) -> Result<()> {

@@ -138,6 +138,9 @@ fn hybrid_queries_fuse_ranks_and_scores() {
         SEARCH the VSIM @v c FILTER @price>5 LOAD 2 @price @vector_distance \
             SORTBY 2 @price DESC LIMIT 0 2 # 3: 100 529 / 10 4
         SEARCH * VSIM @v c COMBINE RRF 2 WINDOW 9 GROUPBY 1 @brand REDUCE COUNT 0 # 3: acme 3 / zed 1 / nil 1
+        SEARCH the VSIM @v c RANGE 2 RADIUS 1 FILTER @price>50|@price<5 LOAD 1 @price # 1: 3
+        SEARCH the VSIM @v c RANGE 2 RADIUS 1 FILTER @price>50)|(@price<5 # `)|(@price<5`: expected the end
+        SEARCH the VSIM @v c FILTER red)(shoes # `)(shoes`: expected the end
         SEARCH * VSIM @v $w # No such parameter `w`
         SEARCH * VSIM @name c # `name` is TEXT
         SEARCH * VSIM @v c EXPLAINSCORE # `EXPLAINSCORE` is unknown or not supported";
