@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::Collection;
-use super::tree::Tree;
+use super::tree::{Store, Tree};
 
 #[doc(hidden)]
 impl Collection {
@@ -31,7 +31,7 @@ impl Collection {
 
     /// Passes each changed page to `store` in two parts, and returns the root. `store` returns the whole page, which
     /// from then on counts as unchanged.
-    pub fn store_pages(&mut self, store: &mut dyn FnMut(u64, [&[u8]; 2]) -> Bytes) -> Bytes {
+    pub fn store_pages(&mut self, store: Store) -> Bytes {
         for tree in &mut self.trees {
             tree.store_pages(&mut self.serial, store);
         }

@@ -14,8 +14,8 @@ pub use rules::{Parser, RuleError};
 use serde::{Deserialize, Serialize};
 
 use super::{Denied, Digest, Grant, Grants, Need, Right, Scope};
+use crate::database::database_of;
 use crate::id::NodeId;
-use crate::key::DEFAULT_BUCKET;
 
 /// The user of the Redis clients that name none.
 pub const DEFAULT_USER: &str = "default";
@@ -211,9 +211,7 @@ pub fn within_databases(need: Need) -> bool {
     match need {
         Need::Login | Need::Buckets => true,
         Need::Key(_, bucket, _) | Need::Bucket(_, bucket) | Need::Listing(bucket, _) | Need::Properties(bucket) => {
-            let is_number =
-                |digits: &[u8]| matches!(digits, [b'1'..=b'9', ..]) && digits.iter().all(u8::is_ascii_digit);
-            bucket == DEFAULT_BUCKET.as_bytes() || bucket.strip_prefix(b"db").is_some_and(is_number)
+            database_of(bucket).is_some()
         }
         Need::All(_) | Need::Progress => false,
     }

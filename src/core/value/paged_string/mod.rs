@@ -12,13 +12,13 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::allowance::{self, BYTES_PER_WORK_UNIT};
-use crate::collection::{PageError, PageResult};
 use bytes::{BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::writer::{PageSink, StringWriter};
 use super::page_diff::PageLink;
+use crate::allowance::{self, BYTES_PER_WORK_UNIT};
+use crate::collection::{PageError, PageResult};
 
 /// A longer string is paged when it is written.
 pub const INLINE_BYTES_MAX: usize = 8 << 10;
