@@ -51,6 +51,7 @@ mod roster;
 pub mod runtime;
 mod service;
 mod session;
+mod sole_voter;
 mod status;
 pub mod store;
 #[cfg(test)]

@@ -30,7 +30,7 @@ use super::session;
 use super::store::{self, History, OpenError};
 use super::timing::Timing;
 use super::types::{Endpoint, RaftId, Roster, Types};
-use super::{Judge, elections, keepalive, roster};
+use super::{Judge, elections, keepalive, roster, sole_voter};
 use crate::api::{self, Service, Session};
 use crate::state::State;
 
@@ -302,6 +302,11 @@ impl Nookeeper {
             Ok(false) => {}
             Ok(true) => return Answer::Failed { cause: "its log contradicts the leader's".into() },
             Err(error) => return Answer::Failed { cause: error.to_string() },
+        }
+        if let RaftCall::Vote(request) = &call
+            && let Some(answer) = sole_voter::answer(&self.0.raft, caller, request).await
+        {
+            return answer;
         }
         // The time that this replica's disk takes must not count as the leader's silence.
         if matches!(&call, RaftCall::Append(request) if !request.entries.is_empty()) {

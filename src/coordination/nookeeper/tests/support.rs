@@ -91,10 +91,19 @@ impl Cluster {
         Cluster::founded(timing, Some(Arc::default())).await
     }
 
-    async fn founded(timing: Timing, muted: Option<Arc<AtomicU64>>) -> Cluster {
+    /// No replica runs yet.
+    pub fn empty(timing: Timing) -> Cluster {
         let directory = tempfile::tempdir().unwrap();
-        let (running, endpoints) = (BTreeMap::new(), BTreeMap::new());
-        let mut cluster = Cluster { timing, muted, directory, running, endpoints };
+        Cluster { timing, muted: None, directory, running: BTreeMap::new(), endpoints: BTreeMap::new() }
+    }
+
+    /// Opens or creates the file of a replica that does not run.
+    pub fn database(&self, store: u128) -> redb::Database {
+        redb::Database::create(self.directory.path().join(format!("{store}.redb"))).unwrap()
+    }
+
+    async fn founded(timing: Timing, muted: Option<Arc<AtomicU64>>) -> Cluster {
+        let mut cluster = Cluster { muted, ..Cluster::empty(timing) };
         for store in 1..=3 {
             cluster.start(store).await;
         }
@@ -109,7 +118,7 @@ impl Cluster {
     pub async fn start(&mut self, store: u128) {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = Endpoint { node: store as u32, address: listener.local_addr().unwrap().to_string() };
-        let database = redb::Database::create(self.directory.path().join(format!("{store}.redb"))).unwrap();
+        let database = self.database(store);
         let service = Nookeeper::start(Parts {
             own: id(store),
             endpoint: endpoint.clone(),

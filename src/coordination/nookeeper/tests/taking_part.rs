@@ -1,14 +1,17 @@
 //! Raft membership changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
+use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId, Membership, Vote};
 
 use super::support::{Cluster, id, timing, until};
 use crate::api::Service;
 use crate::conformance::path;
-use crate::nookeeper::{FoundError, Timing};
+use crate::nookeeper::types::{Endpoint, Types};
+use crate::nookeeper::{FoundError, Timing, store};
 use crate::state::State;
 use crate::tree::CreateMode;
 
@@ -57,6 +60,35 @@ async fn a_lost_voter_is_replaced() {
     cluster.kill(2).await;
     session.create(&path("/b"), Bytes::new(), CreateMode::Persistent).await.unwrap();
     until("the new voter to follow", || cluster.data(4, "/b").is_some()).await;
+}
+
+/// An entry of term 1 for replicas 1 and 2, whose addresses must come from the roster.
+fn membership_entry(index: u64, voters: &[&[u128]]) -> Entry<Types> {
+    let voters = voters.iter().map(|set| BTreeSet::from_iter(set.iter().copied().map(id))).collect();
+    let nodes = BTreeMap::from([1, 2].map(|number| (id(number), Endpoint::default())));
+    let log_id = LogId::new(CommittedLeaderId::new(1, id(1)), index);
+    Entry { log_id, payload: EntryPayload::Membership(Membership::new(voters, nodes)) }
+}
+
+#[tokio::test]
+async fn the_last_voter_is_elected_after_the_leader_crashed_while_it_demoted_itself() {
+    let mut cluster = Cluster::empty(timing());
+    let entries =
+        [membership_entry(0, &[&[1, 2]]), membership_entry(1, &[&[1, 2], &[2]]), membership_entry(2, &[&[2]])];
+    // Only the former leader has the entry that ends joint consensus.
+    for (number, length) in [(1, 3), (2, 2)] {
+        let (mut log, _machine) = store::open(cluster.database(number)).unwrap();
+        log.save_vote(&Vote::new_committed(1, id(1))).await.unwrap();
+        log.blocking_append(entries[..length].to_vec()).await.unwrap();
+    }
+    cluster.start(1).await;
+    cluster.start(2).await;
+    cluster.desired(&[1, 2], &[2]);
+    until("the election", || cluster.nodes().all(|node| node.status().leader == Some(id(2)))).await;
+    let session = cluster.node(2).open(LONG).await.unwrap();
+    session.create(&path("/a"), Bytes::new(), CreateMode::Persistent).await.unwrap();
+    until("the former leader to follow", || cluster.data(1, "/a").is_some()).await;
+    until("one voter", || cluster.nodes().all(|node| node.voters().into_keys().eq([id(2)]))).await;
 }
 
 #[tokio::test]

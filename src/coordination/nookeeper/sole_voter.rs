@@ -1,0 +1,36 @@
+//! Lets the last of two voters win an election after the other has begun to demote itself.
+//!
+//! A leader can lose its term after it has appended its own demotion, and before the remaining voter has that entry.
+//! The former leader cannot stand, because openraft already takes it for a learner. The other is still in joint
+//! consensus and needs its vote, but has the shorter log. No leader would ever be elected.
+//!
+//! The former leader therefore ignores its own log in that vote. This loses no committed entry: the remaining voter was
+//! part of every majority since the joint membership, so it has all committed entries of that log.
+
+use openraft::raft::{VoteRequest, VoteResponse};
+
+use super::link::message::Answer;
+use super::types::{RaftId, Types};
+
+/// `None` unless an uncommitted entry of this replica makes the candidate the only voter.
+pub(super) async fn answer(
+    raft: &openraft::Raft<Types>,
+    candidate: RaftId,
+    request: &VoteRequest<RaftId>,
+) -> Option<Answer> {
+    if !raft.server_metrics().borrow().membership_config.voter_ids().eq([candidate]) {
+        return None;
+    }
+    // Before the check, so that Raft rejects the request if a later leader adds entries in between.
+    let own_last_log = raft.data_metrics().borrow().last_log;
+    let is_pending = raft.with_raft_state(move |state| {
+        let membership = state.membership_state.effective();
+        membership.voter_ids().eq([candidate]) && *membership.log_id() > state.committed
+    });
+    if !is_pending.await.ok()? {
+        return None;
+    }
+    let response = raft.vote(VoteRequest::new(request.vote, request.last_log_id.max(own_last_log))).await.ok()?;
+    // The candidate's pre-vote compares the logs itself.
+    Some(Answer::Vote(VoteResponse { last_log_id: None, ..response }))
+}
