@@ -68,6 +68,8 @@ impl<R: Requester> Executor<R> {
             return None;
         }
         if self.transaction.header.is_closed || !self.transaction.follow_clock() {
+            // A change of the input may have stored the resident collections, which changes the totals.
+            self.end_run();
             return None;
         }
         let client = request.tracker.map(|tracker| (origin, tracker));

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use kv_core::collection::PageSource;
 use kv_core::collection::patch;
+use kv_core::id::Epoch;
 use kv_core::key::Key;
 
 use super::*;
@@ -309,4 +310,19 @@ fn an_idle_leader_drops_its_collections_when_the_cache_shrinks() {
     replicas.leader.lock().resize_cache(1000);
     replicas.executor.follow_cache_size();
     assert_eq!(replicas.executor.resident_count(), 0);
+}
+
+#[test]
+fn a_refused_read_keeps_the_totals_of_the_collections_that_it_has_stored() {
+    let mut replicas = Replicas::new(64 << 20);
+    replicas.start("rpush list0 0 1000");
+    replicas.commit();
+    replicas.start("lpush list0 7 1");
+    let seal = native::NativeStep::Seal(Epoch { generation: 0, counter: 1 }).to_request();
+    replicas.executor.push(LeaderJob { origin: StoreId(2), request: seal, requester: () });
+    replicas.executor.run(Input::default());
+    let full_disk = Input { is_disk_full: true, ..Input::default() };
+    assert_eq!(replicas.executor.read_now(StoreId(1), &job("numbers list0", 9, 0).request, full_disk), None);
+    replicas.commit();
+    replicas.check_stored();
 }
