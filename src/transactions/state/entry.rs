@@ -94,10 +94,6 @@ impl Entry {
         &self.bytes[self.key_bytes as usize..]
     }
 
-    pub fn shared_key(&self) -> Bytes {
-        self.bytes.slice(..self.key_bytes as usize)
-    }
-
     #[inline]
     pub fn shared_value(&self) -> Bytes {
         self.bytes.slice(self.key_bytes as usize..)

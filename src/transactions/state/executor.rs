@@ -28,9 +28,10 @@ use super::dependency::Dependency;
 use super::entry::Entry;
 use super::layers::{SharedLayers, WARMED_KEYS};
 use super::request::{Attempt, Language, LeaderRequest, Outcome, WaitMode};
+use super::settings::{Input, Settings};
 use super::strings::{self, Strings};
 use super::tracking::{FeedId, Tracker, Tracking};
-use super::transaction::{Input, Progress, Publication, Settings, Transaction};
+use super::transaction::{Progress, Publication, Transaction};
 use super::waiters::{Interest, Ticket, Waiters};
 use super::{keys, native};
 

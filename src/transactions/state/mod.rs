@@ -26,6 +26,7 @@ mod pages;
 mod record;
 mod request;
 pub mod resharding;
+mod settings;
 pub mod strings;
 #[cfg(test)]
 mod tests;
@@ -36,7 +37,6 @@ mod waiters;
 
 pub use abort::Abort;
 pub use batch::{Batch, BatchId, Header, Totals};
-pub use cancellations::Cancellations;
 pub use delta::apply as apply_delta;
 pub use dependency::Dependency;
 pub use entry::{Entry, EntryTable};
@@ -50,6 +50,7 @@ pub use layers::{
 };
 pub use record::StoredRecord;
 pub use request::{Attempt, Language, LeaderRequest, Outcome, WaitMode};
+pub use settings::{Input, RedisSteps, Settings};
 pub use time::{SKEW_MS_MAX, Stopwatch};
-pub use transaction::{Input, Progress, Publication, RedisSteps, Settings, Transaction, WatchToken};
+pub use transaction::{Progress, Publication, Transaction, WatchToken};
 pub use waiters::Interest;

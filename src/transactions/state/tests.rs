@@ -135,7 +135,7 @@ fn layers(disk: &Disk) -> Arc<SharedLayers> {
 }
 
 fn pair_of(entry: &Entry) -> (Bytes, Bytes) {
-    (entry.shared_key(), entry.shared_value())
+    (Bytes::copy_from_slice(entry.key()), entry.shared_value())
 }
 
 fn job(step: &str, sequence: u64, retry: u32) -> LeaderJob<()> {

@@ -13,7 +13,8 @@ use kv_core::skew::APART_MS_MAX;
 use super::abort::Abort;
 use super::batch::Header;
 use super::request::LeaderRequest;
-use super::transaction::{Input, Transaction};
+use super::settings::Input;
+use super::transaction::Transaction;
 
 /// The largest difference between two clocks that both agree with the majority.
 pub const SKEW_MS_MAX: u64 = 2 * APART_MS_MAX;

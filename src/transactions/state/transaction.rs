@@ -9,47 +9,44 @@ mod plain;
 mod resident;
 mod undo;
 mod values;
+mod watch;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use foldhash::HashMap;
+use bytes::Bytes;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::bucket::OnSiblings;
 use kv_core::collection::{Environment, Kind};
-use kv_core::id::{NodeId, Partition};
-use kv_core::key::{Key, Token};
+use kv_core::id::Partition;
+use kv_core::key::Key;
 use kv_core::limits::Limits;
 use kv_core::listing::Cursor;
-use kv_core::request::{Interpret, Setting};
-use kv_core::shard::{Shard, SlotRange};
+use kv_core::request::Setting;
 use kv_core::value::Record;
 use kv_core::version::from_wall_us;
 use kv_core::{containment, mutant};
 use kv_wire::peer::TopicKind;
-use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::decoded::DecodedKeys;
 use self::resident::ResidentCollections;
 use self::undo::{Change, UndoLog};
+pub use self::watch::WatchToken;
 use super::abort::Abort;
 use super::batch::Header;
 use super::cache::Cache;
-use super::cancellations::Cancellations;
 use super::cleanup::Cleanup;
 use super::dependency::Dependency;
 use super::entry::{Entry, KeyHash};
 use super::eviction::Evictor;
-use super::hash_slots::{Counters, SlotUse};
-use super::indexes::TaskMonitor;
+use super::hash_slots::SlotUse;
 use super::keys;
 use super::layers::{Pairs, SharedLayers, WARMED_KEYS};
 use super::record::StoredRecord;
-use super::time::Stopwatch;
+use super::settings::{Input, Settings};
 use super::waiters::Interest;
 
 /// The work units of reading or writing an entry, besides its bytes.
@@ -58,19 +55,6 @@ const ENTRY_COST: usize = 16;
 const CHANGE_OVERHEAD_BYTES: usize = 64;
 const PLACEHOLDER: &[u8] = &[0];
 const CURSOR_BYTES_MAX: usize = 2 << 20;
-
-/// Runs a step, given its request's context, and appends its reply.
-pub type Execute = fn(&Bytes, Bytes, &mut Transaction, &mut BytesMut) -> Result<Progress, Abort>;
-
-/// The functions that understand the steps of Redis clients.
-#[derive(Clone, Copy)]
-pub struct RedisSteps {
-    pub execute: Execute,
-    /// The names of the keys that a step will probably read.
-    pub declared_keys: fn(Bytes) -> Vec<Bytes>,
-    /// A quick guess at the first of them.
-    pub likely_key: fn(&[u8]) -> Option<&[u8]>,
-}
 
 /// A message's kind, channel and payload.
 pub type Publication = (TopicKind, Bytes, Bytes);
@@ -81,63 +65,6 @@ pub enum Progress {
     Done,
     /// The step would rather wait for a collection of this kind at one of the keys. Its reply is that of a timeout.
     Blocked(Vec<Interest>, Kind),
-}
-
-/// The state of a key when a client began to watch it. The client's node keeps it, so the leader needs no state for it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum WatchToken {
-    Version(u64),
-    Absent { creations: u64 },
-}
-
-pub struct Settings {
-    pub bucket: Bytes,
-    pub group: u64,
-    pub shard: Shard,
-    pub slots: SlotRange,
-    pub counters: Counters,
-    pub cancellations: Cancellations,
-    pub node: NodeId,
-    pub partitions: u32,
-    pub limits: Limits,
-    /// The limit on a transaction's changes, and on its reply.
-    pub bytes_max: usize,
-    pub script_time_max: Duration,
-    pub stopwatch: Stopwatch,
-    /// `None` without a data directory.
-    pub task_monitor: Option<Box<dyn TaskMonitor>>,
-    pub redis: RedisSteps,
-    pub interpret: Interpret,
-}
-
-impl Settings {
-    /// For a whole step, with its indexes. Unlike the limit of scripts, it counts waits for the disk or a CPU.
-    pub(crate) fn time_max(&self) -> Duration {
-        4 * self.script_time_max
-    }
-
-    pub(super) fn partition_of(&self, name: &[u8]) -> Partition {
-        Token::of(&self.bucket, name).partition(self.partitions)
-    }
-
-    /// No step starts once the changes and replies of a batch have this size, so that every entry fits in a message.
-    pub(super) fn batch_bytes_max(&self) -> usize {
-        (self.bytes_max / 4).min(4 << 20)
-    }
-}
-
-/// What execution needs to know about the world.
-#[derive(Clone, Copy, Default)]
-pub struct Input {
-    pub now_ms: u64,
-    /// Whether only transactions that add no data may commit.
-    pub is_disk_full: bool,
-    /// Whether a node of release 0.1.3 could become the next leader.
-    pub has_older_nodes: bool,
-    /// Whether all nodes can read paged strings, deltas and blobs.
-    pub allows_version_8: bool,
-    /// Whether all nodes can keep the indexes of release 0.1.7.
-    pub allows_version_9: bool,
 }
 
 /// Reused from step to step, between `begin` and a commit or rollback.
@@ -438,45 +365,6 @@ impl Transaction {
             }
         }
         Ok((found, from.advance(end.map(|key| keys::parse_record(&key).1), self.settings.partitions)))
-    }
-
-    pub fn watch(&mut self, name: &Bytes) -> Result<WatchToken, Abort> {
-        let token = self.current_token(name)?;
-        let layers = self.layers.lock();
-        // A token may count uncommitted creations only if its reply waits for them, because the next leader reuses the
-        // numbers of those that are lost. Counting fewer is harmless if none of them concerns this key.
-        let is_untouched = layers.speculation.dependency == Dependency::Committed
-            && self.header.namespace == layers.header().namespace;
-        let creations = layers.header().creations;
-        drop(layers);
-        match token {
-            WatchToken::Absent { .. } if is_untouched => return Ok(WatchToken::Absent { creations }),
-            WatchToken::Absent { .. } => self.depend_on_open_batch(),
-            WatchToken::Version(_) => {}
-        }
-        Ok(token)
-    }
-
-    fn current_token(&mut self, name: &Bytes) -> Result<WatchToken, Abort> {
-        let version = self.stored(name)?.map(|stored| stored.version);
-        Ok(version.map_or(WatchToken::Absent { creations: self.header.creations }, WatchToken::Version))
-    }
-
-    /// Call it before the transaction writes.
-    pub fn are_unchanged(&mut self, watched: &[(Bytes, WatchToken)]) -> Result<bool, Abort> {
-        // A key that is still absent may have existed meanwhile. One pass over the creations checks all such keys.
-        let mut absent = HashMap::default();
-        for (name, since) in watched {
-            match (*since, self.current_token(name)?) {
-                (then, now) if then == now => {}
-                (WatchToken::Absent { creations: then }, WatchToken::Absent { creations: now }) => {
-                    let count = absent.entry(xxh3_64(name)).or_default();
-                    *count = now.wrapping_sub(then).max(*count);
-                }
-                _ => return Ok(false),
-            }
-        }
-        Ok(absent.is_empty() || !self.layers.lock().may_have_created(&absent)?)
     }
 
     /// Queues a message for the commit, and returns its position among the request's messages.
