@@ -1,9 +1,9 @@
 //! Decides when a leader becomes [read-only](crate::read_only), and when that term ends.
 
-use kv_core::election::is_majority;
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+use kv_core::election::is_majority;
 
 use super::Leadership;
 use crate::leader::Leader;
