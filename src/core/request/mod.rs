@@ -4,12 +4,14 @@
 
 mod edit;
 mod failure;
+mod key_state;
 
 use bytes::Bytes;
-#[doc(hidden)]
-pub use edit::KeyState as Held;
-pub use edit::{Change, Condition, Edit, Edited, Interpret, KeyState, Lifetime, Setting};
+pub use edit::{Change, Condition, Edit, Edited, Interpret, Lifetime, Setting};
 pub use failure::{Failure, FailureKind};
+pub use key_state::KeyState;
+#[doc(hidden)]
+pub use key_state::KeyState as Held;
 use serde::{Deserialize, Serialize};
 
 use super::bucket::{BlindWrite, QuorumSize};
