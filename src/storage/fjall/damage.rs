@@ -3,6 +3,7 @@
 //! Some flipped lengths in a journal trip fjall's debug assertions before the checksum is compared. Release builds lack
 //! those assertions, so such a panic counts as a rejection, for journals only.
 
+use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use super::*;

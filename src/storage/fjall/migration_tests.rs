@@ -1,7 +1,9 @@
 //! Tests of the move to separate keyspaces.
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
 
+use ::fjall::Database;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

@@ -65,6 +65,7 @@ mod memtables;
 mod migration;
 mod new_ranges;
 mod numbered;
+mod opening;
 mod origin;
 mod outline;
 mod pacing;
@@ -95,46 +96,28 @@ mod workers;
 mod writeback;
 mod zeroing;
 
-use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use ::fjall::compaction::filter::Factory;
-use ::fjall::{AbstractTree, Database, Error, Keyspace, LsmError};
+use ::fjall::{Error, Keyspace, LsmError};
 use bytes::Bytes;
 use kv_core::sync::lock;
 
-use self::journal::Journals;
 use self::layout::{Layout, Tree};
-use self::ledger::Ledger;
 use self::maintenance::Maintenance;
-use self::pacing::CompactionPacer;
 use self::ranges::{EngineSnapshot, Viewed};
 use self::reserve::Reserve;
-use self::space_budget::SpaceBudget;
 use self::store::Store;
 use self::syncs::Syncs;
 use self::table_reader::ReadMode;
 pub use self::workers::keep_worker_priority;
-use self::workers::{WORKERS, with_low_priority};
 use super::{Batch, Engine, EngineUsage, Prefetched, Ranges, Space, StorageError, disk};
-use crate::file_lock::LockedFile;
 
 /// The engine's name in configuration and in the data directory.
 pub const NAME: &str = "fjall";
-
-/// Fjall creates this file last, so it marks a complete database.
-const VERSION_FILE: &str = "version";
-
-/// Locked while a database is open.
-const LOCK_FILE: &str = "lock";
-
-/// Above this total journal size, fjall flushes the old memtables itself, at full speed.
-const JOURNALS_BYTES_MAX: u64 = 2 * memtables::AGE_BYTES_MAX;
 
 pub(crate) const MEMTABLE_BYTES_DEFAULT: u64 = 128 << 20;
 
@@ -164,80 +147,6 @@ pub struct FjallEngine {
 }
 
 impl FjallEngine {
-    /// Opens the database in the directory `path`, or creates one if that is absent or empty.
-    pub fn open(path: &Path, settings: &Settings) -> Result<FjallEngine, StorageError> {
-        FjallEngine::open_with(path, settings, MEMTABLE_BYTES_DEFAULT, false, false)
-    }
-
-    /// `is_separated` says that [`FjallEngine::separate_keyspaces`] applies, also to earlier starts.
-    pub(crate) fn open_with(
-        path: &Path,
-        settings: &Settings,
-        memtable_bytes: u64,
-        is_separated: bool,
-        was_clean: bool,
-    ) -> Result<FjallEngine, StorageError> {
-        let exists = refuse_incomplete(path)?;
-        strays::refuse(path)?;
-        let held = if exists { Some(hold(path)?) } else { None };
-        let journals = Journals::open(path)?;
-        let mut extents = vec![];
-        if exists {
-            if let Some(outdated) = versions::find_outdated(path)?.into_iter().next() {
-                return Err(outdated);
-            }
-            manifest::verify(path, !is_separated)?;
-            extents = journals.repair(path, was_clean)?;
-        }
-        let is_inconsistent = cut::is_inconsistent(path)?;
-        // Fjall takes the lock itself.
-        drop(held);
-        let failed = |error| opening_failed(path, error);
-        let budget = Arc::new(SpaceBudget::new(path.into(), settings.reserve_bytes));
-        let pacer = CompactionPacer::new(budget.clone());
-        let paced: Arc<dyn Factory> = Arc::new(pacer.clone());
-        let builder = Database::builder(path)
-            .with_compaction_filter_factories(Arc::new(move |_| Some(paced.clone())))
-            .cache_size(settings.cache_bytes)
-            .max_cached_files(Some(descriptors::for_tables()))
-            .max_journaling_size(JOURNALS_BYTES_MAX)
-            .worker_threads(WORKERS);
-        let database = with_low_priority(|| builder.open()).map_err(failed)?;
-        let discarded_bytes = journals.discarded_bytes()?;
-        let space = |tree: Tree| {
-            if exists && (is_separated || !Tree::ADDED.contains(&tree)) && !database.keyspace_exists(tree.name()) {
-                return Err(StorageError::corrupt(path, format!("its key space {:?} is missing", tree.name())));
-            }
-            database.keyspace(tree.name(), layout::options).map_err(failed)
-        };
-        let spaces: Vec<Keyspace> = Tree::ALL.into_iter().map(space).collect::<Result<_, _>>()?;
-        let spaces = Tree::ALL.map(|tree| spaces[tree as usize].clone());
-        let flushed = spaces.iter().filter_map(|space| space.tree.get_highest_persisted_seqno()).max();
-        let at_path = |error| StorageError::io(path, error);
-        // Fjall does not fsync the directory entry of a new keyspace.
-        disk::sync_directory(&path.join(manifest::TREES)).map_err(at_path)?;
-        let syncs = Syncs::new(path.into()).map_err(at_path)?;
-        let ledger = Ledger::open(path, &spaces, &extents)?;
-        let last_batch = extents.last().map(|extent| extent.last);
-        let store = Arc::new(Store::new(path.into(), database, spaces, ledger, budget, memtable_bytes));
-        if is_inconsistent {
-            store.integrity.report(path, &"a salvaged journal lacks writes that later ones may depend on");
-        }
-        if is_separated || Tree::ADDED.iter().any(|tree| !store.view.load().tree(*tree).is_empty()) {
-            migration::resume(&store);
-        }
-        Ok(FjallEngine {
-            _maintenance: with_low_priority(|| Maintenance::start(&store, pacer)).map_err(at_path)?,
-            reserve: Reserve::new(disk::write_floor(settings.reserve_bytes)),
-            syncs: Mutex::new(syncs),
-            discarded_bytes,
-            has_partial_batches: is_inconsistent
-                || flushed > last_batch && (last_batch.is_some() || discarded_bytes > 0),
-            recovery_flush_deadline: OnceLock::new(),
-            store,
-        })
-    }
-
     /// A lower bound on the unreadable journal bytes that recovery dropped. After a power loss these are unsynced
     /// batches, but corruption of those synced just before it looks the same. Zero after a clean shutdown.
     pub fn discarded_bytes(&self) -> u64 {
@@ -391,46 +300,6 @@ fn tables_folder(space: &Keyspace) -> PathBuf {
     space.path().join("tables")
 }
 
-/// Whether a database exists. Rejects a non-empty directory without a version file, which fjall would overwrite.
-fn refuse_incomplete(path: &Path) -> Result<bool, StorageError> {
-    let is_empty = match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().all(|entry| disk::is_litter(&entry.file_name())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => true,
-        Err(error) => return Err(StorageError::io(path, error)),
-    };
-    let version_file = path.join(VERSION_FILE);
-    match version_file.try_exists() {
-        Ok(exists) if exists || is_empty => Ok(exists),
-        Ok(_) => Err(StorageError::corrupt(&version_file, "it is missing")),
-        Err(error) => Err(StorageError::io(&version_file, error)),
-    }
-}
-
-/// Locks an existing database while its files are repaired.
-fn hold(path: &Path) -> Result<LockedFile, StorageError> {
-    let lock_path = path.join(LOCK_FILE);
-    let at_lock = |error| StorageError::missing_or_io(&lock_path, error);
-    let lock = File::options().read(true).write(true).open(&lock_path).map_err(at_lock)?;
-    // Handles from a previous open in this process may linger briefly. Fjall retries too.
-    for _ in 0..3 {
-        match lock.try_lock() {
-            Ok(()) => return Ok(LockedFile(lock)),
-            Err(TryLockError::WouldBlock) => thread::sleep(Duration::from_millis(100)),
-            Err(TryLockError::Error(error)) => return Err(at_lock(error)),
-        }
-    }
-    Err(StorageError::Held { path: path.into(), pid: None })
-}
-
-fn opening_failed(path: &Path, error: Error) -> StorageError {
-    match error {
-        Error::Locked => StorageError::Held { path: path.into(), pid: None },
-        Error::InvalidVersion(_) => version_failed(&path.join(VERSION_FILE)),
-        Error::JournalRecovery(error) => StorageError::corrupt(path, format!("journal recovery failed: {error}")),
-        other => reading_failed(path, other),
-    }
-}
-
 fn reading_failed(path: &Path, error: Error) -> StorageError {
     let (Error::Io(error) | Error::Storage(LsmError::Io(error))) = error else {
         return StorageError::corrupt(path, error.to_string());
@@ -450,17 +319,6 @@ fn is_corruption(error: &LsmError) -> bool {
 fn is_malformed_file(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, InvalidInput, NotFound, UnexpectedEof};
     matches!(error.kind(), NotFound | UnexpectedEof | InvalidData | InvalidInput)
-}
-
-/// Distinguishes a newer fjall format from a corrupt version file, which holds three magic bytes and a version.
-fn version_failed(version_file: &Path) -> StorageError {
-    const KNOWN: u64 = 3;
-    match fs::read(version_file).as_deref() {
-        Ok([b'F', b'J', b'L', found]) if u64::from(*found) > KNOWN => {
-            StorageError::NewerFormat { path: version_file.into(), found: u64::from(*found), known: KNOWN }
-        }
-        _ => StorageError::corrupt(version_file, "it is not in fjall 3 format"),
-    }
 }
 
 #[cfg(test)]

@@ -14,8 +14,9 @@ use ::fjall::SeqNo;
 use super::journal::{Journal, Journals};
 use super::ledger::{self, JournalCheck};
 use super::numbered::number;
+use super::opening::hold;
 use super::sequence::SEQUENCE_NUMBER_MAX;
-use super::{batches, cut, hold, manifest};
+use super::{batches, cut, manifest};
 use crate::StorageError;
 use crate::home::JournalCut;
 

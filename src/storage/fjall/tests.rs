@@ -1,10 +1,14 @@
 //! The conformance suite on real files, and what is particular to this engine.
 
 use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, thread};
 
+use ::fjall::AbstractTree;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use super::opening::VERSION_FILE;
 use super::*;
 use crate::conformance;
 

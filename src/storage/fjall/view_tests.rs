@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
+use std::thread;
 
 use ::fjall::{AbstractTree, SeqNo};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use super::pacing::CompactionPacer;
 use super::tests::{flush, open_separated, until};
 use super::tree_view::SKIPPED_MAX;
 use super::*;

@@ -216,7 +216,6 @@ fn the_engine_of_another_store_is_refused() {
     assert!(error.contains(&format!("belongs to store {}", StoreId(1))), "{error}");
 }
 
-/// A power loss can leave any sector at an earlier version, and an older release leaves all of them so.
 #[test]
 fn a_keyspace_or_a_journal_of_another_store_is_refused() {
     for part in [OBJECTS, "engine/0.jnl"] {
@@ -240,6 +239,7 @@ fn a_keyspace_or_a_journal_of_another_store_is_refused() {
     }
 }
 
+/// A power loss can leave any sector at an earlier version, and an older release leaves all of them so.
 #[test]
 fn an_outdated_or_damaged_progress_file_raises_no_alarm() {
     let root = history(false);

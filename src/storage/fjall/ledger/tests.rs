@@ -1,7 +1,10 @@
+use std::fs;
+
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::super::batches::examples::heads;
+use super::super::journal::Journals;
 use super::super::layout::Tree;
 use super::super::tests::{flush, open};
 use super::super::{FjallEngine, Settings};
@@ -126,6 +129,6 @@ fn no_version_of_the_file_demands_a_journal_that_was_deleted_on_purpose() {
     drop(engine);
     for version in versions {
         fs::write(dir.path().join(FILE), version).unwrap();
-        super::super::Journals::open(dir.path()).unwrap().repair(dir.path(), false).unwrap();
+        Journals::open(dir.path()).unwrap().repair(dir.path(), false).unwrap();
     }
 }

@@ -10,7 +10,8 @@ use lsm_tree::CompressionType;
 use lsm_tree::table::Writer;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::super::{cut, hold, manifest};
+use super::super::opening::hold;
+use super::super::{cut, manifest};
 use super::blocks::{DataBlocks, Found, LenientFile};
 use super::tables::listed_tables;
 use crate::directory::ENGINE;
