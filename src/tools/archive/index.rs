@@ -17,7 +17,7 @@ const CONCURRENT_READS: usize = 16;
 /// The listing of a long chain takes much memory.
 const CONCURRENT_LISTINGS: usize = 4;
 /// Reading a segment takes at least as long as reading this much of a base.
-pub const SEGMENT_WEIGHT_MIN: u64 = 64 << 10;
+const SEGMENT_WEIGHT_MIN: u64 = 64 << 10;
 
 /// The files whose contents have proved damaged.
 pub type BadFiles = BTreeSet<String>;
@@ -42,7 +42,7 @@ pub struct Chain {
     pub batch: u64,
     pub end_ms: u64,
     pub segments: u64,
-    /// The stored size of the segments, each counted as at least [`SEGMENT_WEIGHT_MIN`].
+    /// The stored size of the segments, each counted as at least `SEGMENT_WEIGHT_MIN`.
     pub weight: u64,
     pub last_segment: Option<String>,
     pub with_flushes: Vec<SegmentFile>,
@@ -165,6 +165,16 @@ impl Index {
 
     pub fn buckets(&self) -> BTreeSet<&String> {
         self.chains.iter().map(|chain| &chain.manifest.shard.bucket).collect()
+    }
+
+    /// Whether any catalog has the bucket as a transactional one.
+    pub fn lists(&self, bucket: &str) -> bool {
+        self.catalogs.values().flat_map(Catalog::transactional_buckets).any(|name| name == bucket)
+    }
+
+    /// Whether the catalogs lack the bucket, and are known to be current until that time.
+    pub fn rules_out(&self, bucket: &str, until_ms: u64) -> bool {
+        !self.lists(bucket) && self.last_period().is_some_and(|period| period.end_ms > until_ms)
     }
 
     fn chains_of<'a>(&'a self, bucket: &'a str) -> impl Iterator<Item = &'a Chain> {
@@ -336,5 +346,24 @@ impl ChainListing {
         };
         let damage = damage.map(|damage| format!("{damage}, so {} lacks later writes", chain.manifest.shard));
         Ok(ChainListing { chain: Some(chain), segments, modified_ms, damage })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_backup::manifest::Manifest;
+
+    use super::*;
+
+    #[test]
+    fn only_a_confirmed_catalog_rules_out_a_bucket() {
+        let mut manifest = Manifest::default();
+        manifest.buckets.entry("jobs".into()).or_default().transactions = true;
+        let mut index = Index::default();
+        index.catalogs.insert(10, Catalog { taken_ms: 10, previous: None, manifest, metadata: String::new() });
+        index.heads.insert(String::new(), Head { catalog: Period { taken_ms: 10, end_ms: 20 }, chains: vec![] });
+        assert!(index.rules_out("other", 19));
+        assert!(!index.rules_out("other", 20));
+        assert!(!index.rules_out("jobs", 19));
     }
 }

@@ -137,11 +137,15 @@ impl Recovery<'_> {
             Some(PointInTime::Latest) if !self.before_flush => 0,
             _ => now_ms(),
         };
+        let began_ms = now_ms();
         let deadline = Instant::now() + WAIT_MAX;
         loop {
             let index = Index::list(&self.root(), &BadFiles::new()).await?;
             if index.is_empty() {
                 return Err(self.place.error("it has no archive; `kv-cli backup PLACE --follow` writes one"));
+            }
+            if self.bucket.is_some_and(|bucket| index.rules_out(bucket, began_ms.max(wanted_ms))) {
+                return Ok(index);
             }
             // A new bucket has no window yet.
             let latest_ms = self.window(&index).latest().or(index.last_period().map(|period| period.end_ms));
@@ -157,7 +161,7 @@ impl Recovery<'_> {
     async fn plan<'i>(&self, index: &'i Index, at: Option<PointInTime>) -> Result<Result<Plan<'i>, Damaged>, CliError> {
         if let Some(bucket) = self.bucket
             && index.damage.is_empty()
-            && index.catalogs.values().flat_map(|catalog| catalog.transactional_buckets()).all(|name| name != bucket)
+            && !index.lists(bucket)
         {
             return Err(self.place.error(format!(
                 "the archive does not have bucket {bucket}, which was absent or not transactional. Without --at and \
