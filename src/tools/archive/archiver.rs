@@ -1,29 +1,23 @@
-//! Runs a follower for each shard, and writes the catalogs and the head.
+//! Runs a follower for each shard, updates the catalog, and writes the head.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kv_admin::Tree;
-use kv_admin::compat::read_extensions;
 use kv_backup::codec::Codec;
-use kv_backup::losses;
-use kv_backup::manifest::{FORMAT_WITHOUT_COLLECTIONS, Manifest, checksum, to_json};
-use kv_backup::metadata::Metadata;
 use kv_backup::place::Place;
 use kv_backup::records::update_place;
 use kv_cli_runtime::CliError;
 use kv_client::Client;
 use kv_coordination::registry::{ArchiveWindow, BackupPlace, CLUSTER, ClusterRecord};
-use kv_core::bucket::BucketMap;
-use kv_wire::tree::{FUNCTIONS, TreeAnswer, TreeRequest};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
+use crate::catalog_writer::CatalogWriter;
 use crate::follower::follow;
-use crate::format::{CATALOG, Catalog, DIRECTORY, Directory, HEAD, Head, METADATA, Period, ShardName};
+use crate::format::{DIRECTORY, Directory, HEAD, Head, ShardName};
 use crate::index::{BadFiles, Index};
 use crate::pruning;
 pub use crate::session::Settings;
@@ -31,8 +25,6 @@ use crate::session::{FailureLog, Session};
 use crate::source::Source;
 use crate::time::format_ms;
 
-/// For the users and the znodes. Each round checks the buckets and the functions.
-const METADATA_INTERVAL: Duration = Duration::from_secs(60);
 /// For finding out that files of the archive are gone.
 const LISTING_INTERVAL: Duration = Duration::from_secs(3600);
 const START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,9 +34,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 pub struct Archiver {
     session: Session,
     place: Place,
-    cluster: ClusterRecord,
-    /// The newest catalog of this run.
-    current: RefCell<Option<Current>>,
+    catalogs: CatalogWriter,
     /// The head of this run, and those that it replaces.
     heads: RefCell<Vec<String>>,
     /// The latest reading of the nodes' clocks.
@@ -54,16 +44,6 @@ pub struct Archiver {
     listing_due: Notify,
     /// The window as the stored files have it.
     window: watch::Sender<Option<ArchiveWindow>>,
-}
-
-#[derive(Clone)]
-struct Current {
-    period: Period,
-    buckets: BucketMap,
-    functions_version: Option<u64>,
-    /// Of the metadata and the losses.
-    checksum: String,
-    read_at: Instant,
 }
 
 impl Archiver {
@@ -95,14 +75,13 @@ impl Archiver {
             heads: RefCell::new(Vec::from_iter(index.heads.keys().cloned())),
             session: Session::new(settings, root, source, index),
             place,
-            cluster,
-            current: RefCell::default(),
+            catalogs: CatalogWriter::new(cluster),
             now_ms: now_ms.into(),
             shards_changed: Notify::new(),
             listing_due: Notify::new(),
             window: watch::Sender::new(None),
         };
-        archiver.update_catalog().await?;
+        archiver.catalogs.update(&archiver.session, now_ms).await?;
         archiver.write_head().await?;
         Ok(archiver)
     }
@@ -156,11 +135,10 @@ impl Archiver {
         let source = &self.session.source;
         self.now_ms.set(source.keep_logs(self.session.settings.log_bytes, None).await?);
         // The shards go on while the coordination service is unavailable.
-        let updated = self.update_catalog().await;
+        let updated = self.catalogs.update(&self.session, self.now_ms.get()).await;
         source.update_routes().await?;
-        let current = self.current.borrow();
-        let buckets = current.iter().flat_map(|current| &current.buckets).filter(|(_, bucket)| bucket.transactions);
-        let shards = Vec::from_iter(buckets.flat_map(|(name, _)| source.shards_of(name)));
+        let buckets = self.catalogs.transactional_buckets();
+        let shards = Vec::from_iter(buckets.iter().flat_map(|name| source.shards_of(name)));
         if self.session.shards.replace(shards.clone()) != shards {
             self.shards_changed.notify_one();
         }
@@ -188,86 +166,9 @@ impl Archiver {
         }
     }
 
-    /// Confirms that the catalog was still current at `now_ms`, or writes a new one.
-    async fn update_catalog(&self) -> Result<(), CliError> {
-        let client = &self.session.source.client;
-        let tree = Tree { client, sync: true };
-        let TreeAnswer::Buckets(report) = client.tree(TreeRequest::Buckets).await? else {
-            return Err(CliError::unexpected_response());
-        };
-        let (extensions, functions) = tokio::try_join!(read_extensions(tree), tree.get(FUNCTIONS))?;
-        let buckets = extensions.join_report(&report.buckets);
-        let functions_version = functions.map(|znode| znode.stat.version);
-        let known = self.current.borrow().clone();
-        let known = known.filter(|known| self.session.index.borrow().catalogs.contains_key(&known.period.taken_ms));
-        let same_buckets = known.clone().filter(|known| known.buckets == buckets);
-        let confirm = |mut current: Current| {
-            current.period.end_ms = current.period.end_ms.max(self.now_ms.get());
-            self.current.replace(Some(current));
-            Ok(())
-        };
-        if let Some(known) = &same_buckets
-            && known.functions_version == functions_version
-            && known.read_at.elapsed() < METADATA_INTERVAL
-        {
-            return confirm(known.clone());
-        }
-
-        let (metadata, losses) = tokio::try_join!(Metadata::read(tree), losses::read(tree))?;
-        let metadata = to_json(&metadata);
-        let checksum = checksum(&metadata) + &checksum(&to_json(&losses));
-        if let Some(known) = same_buckets.filter(|known| known.checksum == checksum) {
-            return confirm(Current { functions_version, read_at: Instant::now(), ..known });
-        }
-        let manifest = Manifest {
-            format: FORMAT_WITHOUT_COLLECTIONS,
-            version: env!("CARGO_PKG_VERSION").into(),
-            cluster: self.cluster.name.clone(),
-            cluster_id: self.cluster.id,
-            partitions: self.cluster.partitions,
-            buckets: buckets.clone(),
-            losses,
-            ..Manifest::default()
-        };
-        let previous = known.map(|known| known.period).or_else(|| self.session.index.borrow().last_period());
-        let period = self.write_catalog(previous, manifest, metadata).await?;
-        confirm(Current { period, buckets, functions_version, checksum, read_at: Instant::now() })
-    }
-
-    async fn write_catalog(
-        &self,
-        previous: Option<Period>,
-        manifest: Manifest,
-        metadata: Vec<u8>,
-    ) -> Result<Period, CliError> {
-        let session = &self.session;
-        let taken_ms = self.now_ms.get().max(previous.map_or(0, |previous| previous.end_ms + 1));
-        let metadata = session.root.write_encoded(METADATA, &[taken_ms], metadata).await?;
-        let catalog = Catalog { taken_ms, previous, manifest, metadata };
-        session.root.write_json(CATALOG, &[taken_ms], &catalog).await?;
-
-        let mut index = session.index.borrow_mut();
-        let earlier = previous.and_then(|previous| Some((previous.end_ms, index.catalogs.get(&previous.taken_ms)?)));
-        let mut created = session.created_after_ms.borrow_mut();
-        // A bucket that has changed since may have new shards, which did not exist from its creation.
-        created.clear();
-        if let Some((end_ms, earlier)) = earlier {
-            let known = BTreeSet::from_iter(earlier.transactional_buckets());
-            let new = catalog.transactional_buckets().filter(|bucket| !known.contains(bucket));
-            created.extend(new.map(|bucket| (bucket.clone(), end_ms)));
-        }
-        let has_changed =
-            earlier.is_none_or(|(_, earlier)| !earlier.transactional_buckets().eq(catalog.transactional_buckets()));
-        if has_changed || self.current.borrow().is_none() {
-            session.log(describe_coverage(&catalog));
-        }
-        index.catalogs.insert(taken_ms, catalog);
-        Ok(Period { taken_ms, end_ms: taken_ms })
-    }
-
     async fn write_head(&self) -> Result<(), CliError> {
         let session = &self.session;
-        let Some(catalog) = self.current.borrow().as_ref().map(|current| current.period) else { return Ok(()) };
+        let Some(catalog) = self.catalogs.period() else { return Ok(()) };
         let (head, window) = {
             let mut index = session.index.borrow_mut();
             let open = session.open_chains.borrow();
@@ -351,21 +252,4 @@ impl Archiver {
         self.compare_listing().await?;
         pruned
     }
-}
-
-/// Says which buckets the archive has.
-pub fn describe_coverage(catalog: &Catalog) -> String {
-    let list = |is_transactional: bool| {
-        let buckets = catalog.manifest.buckets.iter().filter(|(_, bucket)| bucket.transactions == is_transactional);
-        Vec::from_iter(buckets.map(|(name, _)| name.as_str())).join(", ")
-    };
-    let archived = match list(true) {
-        names if names.is_empty() => "no bucket, because none is transactional".into(),
-        names => names,
-    };
-    let ordinary = match list(false) {
-        names if names.is_empty() => "any bucket that is not transactional".into(),
-        names => format!("{names}, and any other bucket that is not transactional"),
-    };
-    format!("archived continuously: {archived}; only in the backups: {ordinary}")
 }

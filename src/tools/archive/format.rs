@@ -103,6 +103,23 @@ impl Catalog {
     pub fn transactional_buckets(&self) -> impl Iterator<Item = &String> {
         self.manifest.buckets.iter().filter(|(_, bucket)| bucket.transactions).map(|(name, _)| name)
     }
+
+    /// Says which buckets the archive has.
+    pub fn describe_coverage(&self) -> String {
+        let list = |is_transactional: bool| {
+            let buckets = self.manifest.buckets.iter().filter(|(_, bucket)| bucket.transactions == is_transactional);
+            Vec::from_iter(buckets.map(|(name, _)| name.as_str())).join(", ")
+        };
+        let archived = match list(true) {
+            names if names.is_empty() => "no bucket, because none is transactional".into(),
+            names => names,
+        };
+        let ordinary = match list(false) {
+            names if names.is_empty() => "any bucket that is not transactional".into(),
+            names => format!("{names}, and any other bucket that is not transactional"),
+        };
+        format!("archived continuously: {archived}; only in the backups: {ordinary}")
+    }
 }
 
 impl std::fmt::Display for ShardName {

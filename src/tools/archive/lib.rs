@@ -13,6 +13,7 @@
 //! Ordinary buckets have no log. The series of backups in the same place covers them.
 
 pub mod archiver;
+mod catalog_writer;
 mod chain_writer;
 mod flushes;
 mod follower;

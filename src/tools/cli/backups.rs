@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use clap::Args;
 use kv_admin::Tree;
-use kv_archive::archiver::describe_coverage;
 use kv_archive::format::{DIRECTORY, Directory};
 use kv_archive::index::{BadFiles, Index};
 use kv_archive::time::format_ms;
@@ -171,7 +170,7 @@ fn print_archive(archive: &Index, output: &mut Output) {
         }
     }
     if let Some((_, catalog)) = archive.catalogs.last_key_value() {
-        output.line(describe_coverage(catalog));
+        output.line(catalog.describe_coverage());
     }
 }
 
