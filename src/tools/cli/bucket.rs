@@ -173,51 +173,65 @@ impl Set {
             return Err(CliError::Usage(reason.into()));
         };
         note_if_mistaken(Some(&name));
-        // The properties of the first release only set the defaults of requests.
-        let sets_mode =
-            self.properties.iter().any(|(name, _)| Property::named(name).is_ok_and(|known| known.since > 1));
-        let (properties, is_resharded) = reshard(&client, &name, self.properties, self.force, output).await?;
-        let answer = client.tree(TreeRequest::SetBucket { bucket: name.clone(), properties }).await;
-        if is_resharded && answer.is_err() {
-            note("note: the bucket has its new shards, but its properties cannot be shown");
-        }
-        let TreeAnswer::BucketSet { epoch, replication, bucket } = answer? else {
-            return Err(CliError::unexpected_response());
+        let Some(shards) = reshard(&client, &name, &self.properties, self.force, output).await? else {
+            return set(&client, &name, self.properties, output).await.map(|()| Exit::Done);
         };
-        if sets_mode {
-            await_applied(&client, epoch).await;
+        // Setting the present number changes nothing, and returns all properties. The command has succeeded anyway.
+        if let Err(error) = set(&client, &name, vec![("shards".into(), shards.to_string())], output).await {
+            note(format_args!("warning: the bucket has its {shards} shards, but cannot be shown: {error}"));
+            if output.is_json() {
+                output.json(&json!({ "bucket": self.name.as_json(), "properties": { "shards": shards } }));
+            }
         }
-        let extensions = read_extensions(Tree { client: &client, sync: true }).await;
-        let extensions = extensions.inspect_err(|_| note("note: the properties were set, but cannot be shown"))?;
-        let all = Buckets::resolve(extensions.join_report(&[(name, bucket)]));
-        print(&self.name, true, &all, replication, epoch, output);
         Ok(Exit::Done)
     }
 }
 
-/// Copies a bucket with keys to the new number of shards, if the properties have one. Returns what is left to set,
-/// and whether the shards were swapped.
+/// Also prints all properties of the bucket.
+async fn set(
+    client: &Client,
+    name: &str,
+    properties: Vec<(String, String)>,
+    output: &mut Output,
+) -> Result<(), CliError> {
+    // The properties of the first release only set the defaults of requests.
+    let sets_mode = properties.iter().any(|(name, _)| Property::named(name).is_ok_and(|known| known.since > 1));
+    let request = TreeRequest::SetBucket { bucket: name.into(), properties };
+    let TreeAnswer::BucketSet { epoch, replication, bucket } = client.tree(request).await? else {
+        return Err(CliError::unexpected_response());
+    };
+    if sets_mode {
+        await_applied(client, epoch).await;
+    }
+    let extensions = read_extensions(Tree { client, sync: true }).await;
+    let extensions = extensions.inspect_err(|_| note("note: the properties were set, but cannot be shown"))?;
+    let all = Buckets::resolve(extensions.join_report(&[(name.into(), bucket)]));
+    print(&Name::new(name), true, &all, replication, epoch, output);
+    Ok(())
+}
+
+/// If the properties have a number of shards that needs a copy of the bucket, it sets the others, waits for the swap,
+/// and returns that number. Otherwise it changes nothing.
 async fn reshard(
     client: &Client,
     bucket: &str,
-    properties: Vec<(String, String)>,
+    properties: &[(String, String)],
     is_forced: bool,
     output: &mut Output,
-) -> Result<(Vec<(String, String)>, bool), CliError> {
+) -> Result<Option<u16>, CliError> {
     let (shards, others): (Vec<_>, Vec<_>) = properties.iter().cloned().partition(|(name, _)| name == "shards");
     let becomes_ordinary = others.iter().any(|(name, value)| name == "transactions" && value == "false");
     let count = shards.last().and_then(|(_, value)| value.parse().ok());
     let count = count.filter(|count| (1..=SHARDS_MAX).contains(count) && !becomes_ordinary);
-    let Some(count) = count else { return Ok((properties, false)) };
-    let Some(growth) = Growth::find(client, bucket, count, is_forced).await? else { return Ok((properties, false)) };
+    let Some(count) = count else { return Ok(None) };
+    let Some(growth) = Growth::find(client, bucket, count, is_forced).await? else { return Ok(None) };
     let running = growth.check().await?;
     if !others.is_empty() {
         client.tree(TreeRequest::SetBucket { bucket: bucket.into(), properties: others }).await?;
     }
     let began = if let Some(began) = running { began } else { growth.start(output).await? };
     growth.watch(began).await?;
-    // Setting the present number changes nothing, and returns all properties.
-    Ok((shards, true))
+    Ok(Some(count))
 }
 
 /// Corrects a likely mistake in the name of a bucket.
