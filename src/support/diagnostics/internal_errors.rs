@@ -1,5 +1,6 @@
 //! The advice for a node that has met a bug, in `kv-cli status` and the web console.
 
+use kv_core::database::database_of;
 use kv_core::id::NodeId;
 use kv_wire::index::PausedIndex;
 
@@ -19,7 +20,8 @@ pub fn advise_on_panics(node: NodeId, panics: u64) -> Advice {
 }
 
 pub fn advise_on_paused_index(node: NodeId, PausedIndex { bucket, name }: &PausedIndex) -> Advice {
-    let select = bucket.strip_prefix("db").map(|number| format!(" -n {number}")).unwrap_or_default();
+    let database = database_of(bucket.as_bytes()).filter(|database| *database > 0);
+    let select = database.map(|number| format!(" -n {number}")).unwrap_or_default();
     Advice {
         summary: format!("Node {node} has paused the index {name} of bucket {bucket}."),
         details: vec![

@@ -6,6 +6,7 @@ use kv_wire::report::StatsReport;
 use kv_wire::resharding::{ReshardPhase, ReshardReport};
 
 use crate::advice::Advice;
+use crate::advice::format::quoted;
 
 /// A larger shard takes long to rebuild, and balances badly.
 const SHARD_BYTES_MAX: u64 = 50 << 30;
@@ -36,14 +37,16 @@ pub fn describe_phase(report: &ReshardReport) -> String {
 /// `cluster` holds the connection options to repeat in suggested commands.
 pub fn advise(report: &ReshardReport, cluster: &str) -> Advice {
     let bucket = report.bucket.escape_debug();
+    let argument = quoted(&report.bucket);
     let shards = report.shards;
     let (detail, command) = match report.phase {
+        // The report does not say whether the resharding was forced.
         ReshardPhase::TurnedBack => (
-            "The bucket has kept its shards and its keys. To try again:",
-            Some(format!("set {bucket} shards={shards}")),
+            "The bucket has kept its shards and its keys. To try again, run this, with --force if you used it before:",
+            Some(format!("set {argument} shards={shards}")),
         ),
         ReshardPhase::Retiring => ("Their disk space is freed afterwards.", None),
-        _ => ("It goes on by itself. To stop it:", Some(format!("shards {bucket} --cancel"))),
+        _ => ("It goes on by itself. To stop it:", Some(format!("shards {argument} --cancel"))),
     };
     Advice {
         summary: format!("Resharding of bucket {bucket} to {shards} shards: {}.", describe_phase(report)),
@@ -88,10 +91,10 @@ pub fn suggest(all: &[ShardReport], running: &[ReshardReport], stats: &[StatsRep
             summary: format!("Transactional bucket {bucket} has {cause} per shard."),
             details: vec![
                 "A shard uses one disk and one core. None of the bucket's transactions has spanned hash slots \
-                           since the nodes started, so it can get more shards while it serves."
+                 since the nodes started, so it can get more shards while it serves."
                     .into(),
             ],
-            commands: vec![format!("kv-cli{cluster} bucket set {bucket} shards={count}")],
+            commands: vec![format!("kv-cli{cluster} bucket set {} shards={count}", quoted(name))],
         })
     };
     ShardReport::by_bucket(all).filter_map(suggest).collect()
@@ -99,6 +102,7 @@ pub fn suggest(all: &[ShardReport], running: &[ReshardReport], stats: &[StatsRep
 
 #[cfg(test)]
 mod tests {
+    use kv_core::id::Epoch;
     use kv_core::shard::SlotRange;
     use kv_wire::group::GroupReport;
 
@@ -117,6 +121,24 @@ mod tests {
             StatsReport { counters: vec![(format!("{CROSS_SLOT_COUNTER}db1"), cross_slot)], ..Default::default() };
         let advice = suggest(&Vec::from_iter(sizes_gib.iter().map(shard)), &[], &vec![node; 3], "");
         advice.into_iter().flat_map(|advice| advice.commands).collect()
+    }
+
+    #[test]
+    fn the_advice_after_a_rollback_quotes_the_bucket_and_mentions_force() {
+        let report = ReshardReport {
+            bucket: "my jobs".into(),
+            began: Epoch::default(),
+            shards: 4,
+            phase: ReshardPhase::TurnedBack,
+            copied_keys: 0,
+            total_keys: 0,
+            copied_bytes: 0,
+            is_throttled: false,
+            detail: None,
+        };
+        let advice = advise(&report, "");
+        assert_eq!(advice.commands, ["kv-cli bucket set 'my jobs' shards=4"]);
+        assert!(advice.details[0].contains("--force"));
     }
 
     #[test]
