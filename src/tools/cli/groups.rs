@@ -57,7 +57,7 @@ pub fn print(groups: &[GroupReport], all_shards: &[ShardReport], are_all_up: boo
     output.paragraph().table(&table);
     let faults = groups.iter().filter_map(|group| advise(group, all_shards, are_all_up, ""));
     for advice in faults.chain(ShardReport::by_bucket(all_shards).flat_map(|shards| outliers(shards, ""))) {
-        output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
+        output.brief_advice(&advice);
     }
 }
 

@@ -31,10 +31,7 @@ pub fn print(nodes: &[InternalErrors], output: &mut Output) {
         let of_panics = (*contained_panics > 0).then(|| advise_on_panics(*node, *contained_panics));
         let of_indexes = paused_indexes.iter().map(|index| advise_on_paused_index(*node, index));
         for advice in of_panics.into_iter().chain(of_indexes) {
-            output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
-            for command in advice.commands {
-                output.line(format_args!("    {command}"));
-            }
+            output.advice(&advice);
         }
     }
 }

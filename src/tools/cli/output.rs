@@ -35,6 +35,11 @@ impl Output {
         advice.commands.iter().for_each(|command| self.line(format_args!("      {command}")));
     }
 
+    /// Leaves out the commands.
+    pub(crate) fn brief_advice(&mut self, advice: &Advice) {
+        self.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
+    }
+
     pub fn is_json(&self) -> bool {
         self.json
     }

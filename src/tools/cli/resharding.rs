@@ -56,10 +56,7 @@ pub fn print(
     output: &mut Output,
 ) {
     for advice in running.iter().map(|report| advise(report, options)).chain(suggest(shards, running, stats, options)) {
-        output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
-        for command in advice.commands {
-            output.line(format_args!("    {command}"));
-        }
+        output.advice(&advice);
     }
 }
 

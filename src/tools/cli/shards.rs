@@ -67,7 +67,7 @@ impl Shards {
         }
         output.table(&table(&shards));
         for advice in advise(&total, &shards, are_all_up, "").into_iter().chain(outliers(&shards, "")) {
-            output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
+            output.brief_advice(&advice);
         }
         resharding::print(&running, &[], &[], &connection.as_arguments(None), output);
         if shards.len() == 1 {

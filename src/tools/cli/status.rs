@@ -167,7 +167,7 @@ impl Status {
             ));
         }
         for advice in single_points.iter().map(|point| point.advise("")) {
-            output.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
+            output.brief_advice(&advice);
         }
         groups::print_non_atomic(&stats, &connection.as_arguments(None), output);
         internal_errors::print(&internal_errors::find(&stats), output);
