@@ -10,6 +10,7 @@ use kv_config::{Config, ListenError, Port};
 use kv_coordination::api::Service;
 use kv_http::server::Http;
 use kv_listener::Frontend;
+use kv_native::acceptor;
 use kv_node::cluster::bootstrap::{Bootstrap, BootstrapError, Ending, SharedHome};
 use kv_node::runtime::env::Env;
 use kv_node::runtime::tasks;
@@ -22,7 +23,6 @@ use kv_wire::net::Listener;
 use tokio::sync::watch;
 
 use crate::bind::local_address;
-use kv_native::acceptor;
 
 /// Why a server did not start.
 #[derive(Debug, thiserror::Error)]

@@ -1,12 +1,11 @@
 //! Checks for tools that write users with ACL rules straight to the coordination service.
 
+use kv_cli_runtime::CliError;
 use kv_client::Client;
 pub use kv_coordination::registry::USERS;
 use kv_coordination::registry::users::RECORD_BYTES_MAX;
 use kv_core::access::Users;
 use kv_core::access::acl::NEEDS_UPGRADE;
-
-use kv_cli_runtime::CliError;
 
 /// A node lists `ACL SETUSER` only once every member can enforce rules.
 pub async fn check_support(client: &Client) -> Result<(), CliError> {

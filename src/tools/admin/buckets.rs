@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_cli_runtime::{CliError, CliFuture, Name};
 use kv_client::{Client, Listing};
 use kv_core::bucket::{BucketSettings, Buckets};
 use kv_core::database::database_of;
@@ -13,9 +14,6 @@ use kv_wire::tree::{BucketsReport, TreeAnswer, TreeRequest};
 use crate::compat::read_extensions;
 use crate::members::ask_all;
 use crate::tree::Tree;
-use kv_cli_runtime::CliError;
-use kv_cli_runtime::CliFuture;
-use kv_cli_runtime::Name;
 
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 

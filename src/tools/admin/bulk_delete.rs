@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
+use kv_cli_runtime::{CliError, CliFuture, Name, is_transient};
 use kv_client::{Client, ClientError, Context, Delete, Listing};
 use kv_core::backoff::Backoff;
 use tokio::sync::{Semaphore, mpsc};
@@ -17,9 +18,6 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::buckets::next_keys;
-use kv_cli_runtime::CliFuture;
-use kv_cli_runtime::Name;
-use kv_cli_runtime::{CliError, is_transient};
 
 /// Concurrent reads are limited because each one returns the key's values.
 const READS_MAX: usize = 32;

@@ -1,9 +1,9 @@
 //! The bucket properties that the released reports lack.
 
+use kv_cli_runtime::{CliError, Exit};
 use kv_coordination::registry::compat::{EXTENSIONS_PATH, Extensions};
 
 use crate::tree::Tree;
-use kv_cli_runtime::{CliError, Exit};
 
 /// The properties that a report of the buckets lacks.
 pub async fn read_extensions(tree: Tree<'_>) -> Result<Extensions, CliError> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use kv_cli_runtime::{CliError, Exit, Name, count, note};
 use kv_client::{Client, ClientError};
 use kv_core::bucket::{Buckets, EvictionOrder, SizeLimit};
 use kv_wire::group::GroupReport;
@@ -12,9 +13,6 @@ use tokio::time::sleep;
 use crate::compat::read_extensions;
 use crate::members::from_leaders;
 use crate::tree::Tree;
-use kv_cli_runtime::Name;
-use kv_cli_runtime::{CliError, Exit};
-use kv_cli_runtime::{count, note};
 
 /// How long a bucket may need to elect a leader, or to start an eviction that is due.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,12 +1,11 @@
 //! Reads and copies the definitions of a bucket's search indexes.
 
+use kv_cli_runtime::CliError;
 use kv_client::{Client, ClientError};
 use kv_core::request::Failure;
 use kv_search::Schema;
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::index::{IndexChange, IndexDefinition};
-
-use kv_cli_runtime::CliError;
 
 /// Empty for an ordinary bucket, and in a cluster with a node of release 0.1.5 or older, which cannot have any.
 pub async fn read(client: &Client, bucket: &str) -> Result<Vec<IndexDefinition>, CliError> {

@@ -1,12 +1,11 @@
 //! Reads and conditional writes of znodes.
 
 use bytes::Bytes;
+use kv_cli_runtime::CliError;
 use kv_client::{Client, ClientError};
 use kv_wire::tree::{TreeAnswer, TreeFailure, TreeNode, TreeRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use kv_cli_runtime::CliError;
 
 /// Concurrent requests. They run in a node's session, which allows 64 writes in flight including the node's own.
 pub const BATCH: usize = 16;

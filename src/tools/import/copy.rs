@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use kv_admin::buckets::is_empty;
 use kv_cli_runtime::{CliError, CliFuture, Exit, Interrupt, Name, Progress, count, note};
 use kv_client::ClientError;
+use kv_core::database::database_of;
 use kv_core::key::Key;
 use serde_json::json;
 
-use crate::databases::{DATABASES, database_of, describe};
+use crate::databases::{DATABASES, describe};
 use crate::dataset::{Found, Keys, Overview};
 use crate::entry::Entry;
 use crate::scheduler::Scheduler;

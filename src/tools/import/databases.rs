@@ -1,7 +1,7 @@
 //! The buckets that the Redis API uses for its databases.
 
 use kv_cli_runtime::Name;
-pub use kv_core::database::database_of;
+use kv_core::database::database_of;
 use kv_core::key::Key;
 
 /// The default of `resp.databases`.

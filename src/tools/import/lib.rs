@@ -11,7 +11,7 @@ pub mod bucket_restore;
 pub mod check;
 mod compare;
 pub mod copy;
-pub mod databases;
+mod databases;
 pub mod dataset;
 mod entry;
 pub mod export;

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kv_cli_runtime::CliError;
 use kv_client::{Client, ClientError};
-use kv_core::database::bucket_of;
+use kv_core::database::{bucket_of, database_of};
 use kv_core::key::Key;
 use kv_wire::capabilities::Capabilities;
 
-use crate::databases::{DATABASES, database_of};
+use crate::databases::DATABASES;
 
 #[derive(Clone)]
 pub struct Mapping {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use kv_cli_runtime::{CliError, note};
-use kv_core::database::bucket_of;
+use kv_core::database::{bucket_of, database_of};
 use kv_core::key::Key;
 use kv_lua::Library;
 use kv_rdb::payload::decode_libraries;
@@ -15,7 +15,6 @@ use kv_wire::tree::FUNCTIONS_BYTES_MAX;
 
 use super::reader::{ReadError, Reader};
 use super::{Aof, AofOptions, Role, Section, Target, Words, database_at, destination, second_database, swap};
-use crate::databases::database_of;
 use crate::dataset::{Emit, Libraries, Overview, ReadKeys};
 use crate::mapping::Mapping;
 use crate::rdb::{self, Layout};

@@ -10,12 +10,12 @@ use kv_backup::snapshot::{Snapshot, Stored};
 use kv_cli_runtime::{CliError, CliFuture, count, note, now_ms};
 use kv_client::{AnyContents, Builder, TypedValue};
 use kv_core::collection::Kind;
+use kv_core::database::database_of;
 use kv_resp::Reply;
 
 use super::reader::Reader;
 use super::times::{original, postpone_command};
 use super::{Aof, Role, Section, Target, Words, database_at, destination, second_database, swap};
-use crate::databases::database_of;
 
 /// For all databases together.
 const BATCH_COMMANDS: usize = 2048;

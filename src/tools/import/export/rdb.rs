@@ -10,6 +10,7 @@ use kv_backup::snapshot::{Snapshot, Stored};
 use kv_cli_runtime::page_file::describe_temporary_error;
 use kv_cli_runtime::{CliError, CliFuture, Name, Progress};
 use kv_client::TypedValue;
+use kv_core::database::database_of;
 use kv_core::id::NodeId;
 use kv_core::key::Key;
 use kv_lua::Library;
@@ -18,7 +19,6 @@ use kv_rdb::{Encoder, Error};
 use kv_wire::tree::FUNCTIONS;
 
 use super::Origin;
-use crate::databases::database_of;
 use crate::libraries;
 
 pub struct RdbExport<'a> {
