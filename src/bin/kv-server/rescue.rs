@@ -1,5 +1,6 @@
 //! `kv-server rescue`: copies the readable keys of a stopped node into a backup.
 
+mod advice;
 mod contents;
 
 use std::collections::BTreeMap;
@@ -16,10 +17,10 @@ use kv_backup::manifest::Manifest;
 use kv_backup::place::Place;
 use kv_backup::rescue::Destination;
 use kv_cli_runtime::{CliError, Exit, block_on, count, note, quoted};
-use kv_daemon::process::RunError;
-use kv_daemon::server::ServeError;
 use kv_storage::StorageError;
 use kv_storage::directory::stopped::StoppedDirectory;
+
+pub use self::advice::{explain, with_advice};
 
 const EXIT_INCOMPLETE: u8 = 2;
 
@@ -202,26 +203,4 @@ fn set_aside_stores(data: &Path) -> impl Iterator<Item = PathBuf> {
 
 fn argument(path: &Path) -> String {
     quoted(path.display().to_string())
-}
-
-/// The message of an error that has ended a node.
-pub fn explain(error: &RunError, data: &Path) -> String {
-    match error {
-        RunError::Signals(_) | RunError::Serve(ServeError::Listen(_)) => error.to_string(),
-        _ => with_advice(&error.to_string(), data),
-    }
-}
-
-/// Adds the rescue command to an error, if there is a store that the command could read.
-pub fn with_advice(error: &str, data: &Path) -> String {
-    let mut stores = [data.to_path_buf()].into_iter().chain(set_aside_stores(data));
-    let store = stores.find(|path| StoppedDirectory::has_engine(path));
-    // The error may be that another process uses the directory.
-    let Some(store) = store.filter(|path| StoppedDirectory::open(path).is_ok()) else { return error.into() };
-    format!(
-        "{}. If no other node has this node's keys, first save the readable ones, which changes nothing here: \
-         kv-server rescue {} --to rescued",
-        error.trim_end_matches('.'),
-        argument(&path::absolute(&store).unwrap_or(store))
-    )
 }
