@@ -1,7 +1,7 @@
 //! The directives about the size of the data.
 
 use kv_config::TRANSACTIONAL_DATABASES_MAX;
-use kv_core::bucket::{Eviction, MemoryPolicy};
+use kv_core::bucket::MemoryPolicy;
 use kv_core::database::DATABASES_MAX;
 use kv_redis::Behavior;
 use toml::toml;
@@ -15,13 +15,11 @@ pub struct Options {
     /// Zero means no limit.
     pub max_bytes: u64,
     pub policy: MemoryPolicy,
-    /// What the policy means for a database that has its own limit.
-    pub eviction: Eviction,
 }
 
 impl Default for Options {
     fn default() -> Options {
-        Options { databases: 16, max_bytes: 0, policy: MemoryPolicy::Noeviction, eviction: Eviction::None }
+        Options { databases: 16, max_bytes: 0, policy: MemoryPolicy::Noeviction }
     }
 }
 
@@ -34,7 +32,6 @@ impl Options {
             "maxmemory-policy" => {
                 let unknown = || format!("expected one of {}", MemoryPolicy::names());
                 self.policy = MemoryPolicy::named(directive.value()?).ok_or_else(unknown)?;
-                self.eviction = self.policy.eviction();
             }
             _ => return Ok(false),
         }

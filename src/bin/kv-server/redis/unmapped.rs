@@ -10,7 +10,7 @@ const WITHOUT_EFFECT: &str = "\
     maxmemory-eviction-tenacity maxmemory-samples min-replicas-max-lag min-slaves-max-lag mptcp \
     no-appendfsync-on-rewrite oom-score-* prefetch-* primaryauth primaryuser proc-title-template \
     propagation-error-behavior rdb* rdma-* repl-* replica-* sanitize-dump-payload server-cpulist server_cpulist set-* \
-    shutdown-* slave-* slot-migration-* slowlog-entry-* stop-writes-on-bgsave-error stream-* syslog-* tcp-backlog \
+    shutdown-* slave-* slot-migration-* slowlog-entry-* stream-* syslog-* tcp-backlog \
     tls-auto-reload-interval tls-ciphers tls-ciphersuites tls-client-* tls-dh-params-file tls-prefer-server-ciphers \
     tls-session-* tracking-table-max-keys use-exit-on-panic vset-* watchdog-period zset-*";
 

@@ -17,8 +17,8 @@ fn count(options: &Options, node: &NodeHandle) -> u32 {
 /// What the directory records once the limit has been applied.
 pub fn record(options: &Options, node: &NodeHandle) -> Option<String> {
     let memory = &options.memory;
-    let has_limit = memory.max_bytes > 0 || memory.eviction != Eviction::None;
-    has_limit.then(|| format!("{} {} {}", memory.limit(), memory.eviction, count(options, node)))
+    let has_limit = memory.max_bytes > 0 || memory.policy.eviction() != Eviction::None;
+    has_limit.then(|| format!("{} {} {}", memory.limit(), memory.policy.eviction(), count(options, node)))
 }
 
 pub async fn configure(options: &Options, directory: &Directory, node: &NodeHandle, client: &Builder) -> Result<()> {
@@ -42,7 +42,7 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
     }
 
     let max_bytes = memory.limit();
-    let eviction = memory.eviction.to_string();
+    let eviction = memory.policy.eviction().to_string();
     let properties = [("max_bytes", &*max_bytes), ("eviction", &eviction)];
     apply_if_changed(directory, LIMIT, record(options, node), set(&all, &properties, node, client)).await?;
     if memory.max_bytes > 0 {
@@ -51,7 +51,7 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
     for bucket in &all {
         let view = node.ring.load();
         let stored = view.buckets.settings(bucket.as_bytes());
-        if stored.max_bytes.unwrap_or(0) != memory.max_bytes || stored.eviction != memory.eviction {
+        if stored.max_bytes.unwrap_or(0) != memory.max_bytes || stored.eviction != memory.policy.eviction() {
             log::warn!(
                 "bucket {bucket} overrides maxmemory or its policy. To undo that, run \
                  `kv-cli bucket set {bucket} max_bytes={max_bytes} eviction={eviction}`"

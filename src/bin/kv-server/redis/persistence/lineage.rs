@@ -25,9 +25,7 @@ struct GroupState {
     generation: u32,
     /// Zero if the node does not know it.
     version: u64,
-    /// `None` in the record of an older release.
-    #[serde(default)]
-    layout: Option<Layout>,
+    layout: Layout,
 }
 
 /// The shards of a group's database.
@@ -42,11 +40,10 @@ struct Layout {
 impl GroupState {
     /// Whether a resharding has copied this group's keys to `current`, which have lost nothing since.
     fn is_resharded_to(&self, current: &[GroupState]) -> bool {
-        let Some(former) = self.layout else { return false };
-        let layouts = current.iter().filter_map(|group| Some((group.layout?, group.generation)));
-        let shards = Vec::from_iter(layouts.filter(|(layout, _)| layout.database == former.database));
+        let former = self.layout;
+        let shards = Vec::from_iter(current.iter().filter(|group| group.layout.database == former.database));
         shards.len() > former.shards
-            && shards.iter().all(|(layout, generation)| layout.since > former.since && *generation == 0)
+            && shards.iter().all(|group| group.layout.since > former.since && group.generation == 0)
     }
 }
 
@@ -82,7 +79,7 @@ fn read_groups(node: &NodeHandle, version_of: impl Fn(&Group) -> Option<u64>) ->
         for (shard, spec) in Shard::all(specs).zip(specs) {
             let group = Transactions::of(node).and_then(|all| all.group(bucket.as_bytes(), shard));
             let version = group.ok().and_then(|group| version_of(&group)).unwrap_or(0);
-            let layout = Some(Layout { database, shards: specs.len(), since: spec.group.since });
+            let layout = Layout { database, shards: specs.len(), since: spec.group.since };
             states.push(GroupState { id: spec.group.id, generation: spec.group.generation, version, layout });
         }
     }
