@@ -23,9 +23,12 @@ pub(super) async fn answer(
     }
     // Before the check, so that Raft rejects the request if a later leader adds entries in between.
     let own_last_log = raft.data_metrics().borrow().last_log;
+    let candidate_last_log = request.last_log_id;
     let is_pending = raft.with_raft_state(move |state| {
         let membership = state.membership_state.effective();
-        membership.voter_ids().eq([candidate]) && *membership.log_id() > state.committed
+        // A candidate that has returned to a volume snapshot can lack committed entries after all.
+        let committed = state.committed.max(*state.membership_state.committed().log_id());
+        membership.voter_ids().eq([candidate]) && *membership.log_id() > committed && candidate_last_log >= committed
     });
     if !is_pending.await.ok()? {
         return None;
