@@ -113,12 +113,19 @@ pub fn is_bounded() -> bool {
 /// # Errors
 /// If one has been exceeded before. `work` then does not run.
 pub fn conclude<T>(work: impl FnOnce() -> T) -> PageResult<T> {
+    /// Also restores the limits if a [contained](crate::containment) panic unwinds through this function.
+    struct Suspended(Vec<ActiveLimit>);
+
+    impl Drop for Suspended {
+        fn drop(&mut self) {
+            TIME_LIMITS.set(std::mem::take(&mut self.0));
+            UNTIL_CHECK.set(UNTIL_CHECK.get().min(CHECK_INTERVAL));
+        }
+    }
+
     spend_time(0)?;
-    let limits = TIME_LIMITS.take();
-    let result = work();
-    TIME_LIMITS.set(limits);
-    UNTIL_CHECK.set(UNTIL_CHECK.get().min(CHECK_INTERVAL));
-    Ok(result)
+    let _suspended = Suspended(TIME_LIMITS.take());
+    Ok(work())
 }
 
 /// Stops the thread's computation once its time is over. It applies until it is dropped, so no future may hold it
@@ -189,6 +196,13 @@ mod tests {
         assert!(check_time().is_err());
         drop(inner);
         assert!(spend(1).is_ok() && !outer.is_exceeded());
+    }
+
+    #[test]
+    fn a_limit_outlasts_a_panic_in_a_conclusion() {
+        let _limit = TimeLimit::start(|| true);
+        assert!(std::panic::catch_unwind(|| conclude(|| panic!("planted"))).is_err());
+        assert!(check_time().is_err());
     }
 
     #[test]
