@@ -94,7 +94,9 @@ impl Request {
             match &*option {
                 // It only allows any order, and the fusion has already sorted the rows.
                 "NOSORT" => {}
-                "WITHCURSOR" | "ADDSCORES" => return unsupported("for FT.HYBRID, the option", option.as_bytes()),
+                "WITHCURSOR" | "ADDSCORES" | "SLOP" | "INORDER" => {
+                    return unsupported("for FT.HYBRID, the option", option.as_bytes());
+                }
                 _ => request.aggregation_option(&option, &mut arguments, &mut pipeline)?,
             }
         }

@@ -143,6 +143,7 @@ fn hybrid_queries_fuse_ranks_and_scores() {
         SEARCH the VSIM @v c FILTER red)(shoes # `)(shoes`: expected the end
         SEARCH * VSIM @v $w # No such parameter `w`
         SEARCH * VSIM @name c # `name` is TEXT
+        SEARCH * VSIM @v c SLOP 0 # `SLOP` is unknown or not supported
         SEARCH * VSIM @v c EXPLAINSCORE # `EXPLAINSCORE` is unknown or not supported";
     check(lines, Request::hybrid);
 }
