@@ -14,7 +14,7 @@ use kv_core::database::database_of;
 use kv_resp::Reply;
 
 use super::reader::Reader;
-use super::times::{original, postpone_command};
+use super::times::{original, postpone_after_script, postpone_command};
 use super::{Aof, Role, Section, Target, Words, database_at, destination, second_database, swap};
 
 /// For all databases together.
@@ -105,11 +105,14 @@ impl Replay<'_> {
                 let source = command.get(1).and_then(|digest| self.scripts.get(&digest.to_ascii_lowercase()));
                 command[1] = source.cloned().ok_or(CliError::Usage("the AOF calls a script that it lacks".into()))?;
                 command[0] = "eval".into();
-                self.add(database, command).await?;
+                self.add_script(database, command).await?;
             }
             Role::Data => {
                 match &command[0][..] {
-                    b"eval" => self.remember_script(&command[1]),
+                    b"eval" => {
+                        self.remember_script(&command[1]);
+                        return self.add_script(database, command).await;
+                    }
                     b"xadd" => return self.add_entry(database, command).await,
                     b"xtrim" => _ = remove_options(&mut command),
                     _ => postpone_command(&mut command, now_ms()),
@@ -118,6 +121,16 @@ impl Replay<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Redis 6 and older can log a script instead of its effects.
+    async fn add_script(&mut self, database: u32, eval: Words) -> Result<(), CliError> {
+        let postponement = postpone_after_script(&eval);
+        self.add(database, eval).await?;
+        match postponement {
+            Some(command) => self.add(database, command).await,
+            None => Ok(()),
+        }
     }
 
     /// Redis logs `XADD IDMP` with the entry's ID, which a client could not send.

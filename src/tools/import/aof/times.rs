@@ -61,6 +61,21 @@ fn postponed_word(time: &[u8], unit_ms: i64, origin_ms: u64) -> Option<Bytes> {
     Some(postpone(at_ms.max(0).cast_unsigned()).to_string().into())
 }
 
+/// A command that postpones the times that the `EVAL` command has given to its declared keys.
+pub fn postpone_after_script(eval: &Words) -> Option<Words> {
+    let count = number::<usize>(eval.get(2)?).filter(|count| *count > 0)?;
+    let keys = eval[3..].get(..count)?;
+    let script = format!(
+        "for _, key in ipairs(KEYS) do
+            local at = redis.call('pexpiretime', key)
+            if at > 0 and at < {HORIZON_MS} then redis.call('pexpireat', key, at + {DELAY_MS}) end
+        end"
+    );
+    let mut command = vec!["eval".into(), script.into(), eval[2].clone()];
+    command.extend_from_slice(keys);
+    Some(command)
+}
+
 /// `form` is `EXPIRE` or one of its variants.
 fn replace_time(command: &mut Words, form: &[u8], new_name: &'static str, now_ms: u64) {
     let unit_ms = if form.starts_with(b"p") { 1 } else { 1000 };

@@ -36,6 +36,16 @@ async fn no_key_expires_before_the_last_command() {
 }
 
 #[tokio::test]
+async fn a_ttl_that_a_logged_script_sets_does_not_end_during_the_load() {
+    let mut server = Server::new();
+    let set = r#"EVAL "for _, key in ipairs(KEYS) do redis.call('set', key, 1, 'px', 1000) end" 2 kept gone"#;
+    let now = "local function now() local time = redis.call('time') return time[1] + time[2] / 1e6 end";
+    let wait = format!(r#"EVAL "{now} local start = now() while now() < start + 1.1 do end" 0"#);
+    fs::write(server.path("appendonly.aof"), commands(&format!("{set}; {wait}; PERSIST kept"))).unwrap();
+    server.start(AOF).await.expect("MGET kept gone", "[1, nil]").await;
+}
+
+#[tokio::test]
 async fn an_idempotent_message_is_added_once() {
     let mut server = Server::new();
     // A message expires by the time in its entry's ID.
