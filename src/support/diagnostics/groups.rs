@@ -9,6 +9,7 @@ use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
 use kv_wire::report::{LocateReport, Phase, ReplicaReport, Role};
 
 use crate::advice::Advice;
+use crate::advice::format::quoted;
 
 /// A shard is named if it has this many times the average of the others, and at least the minimum.
 const OUTLIER_FACTOR: u64 = 4;
@@ -45,7 +46,7 @@ pub fn outliers(shards: &[ShardReport], cluster: &str) -> Vec<Advice> {
         Some(Advice {
             summary: format!("Transactional bucket {bucket} has far more {what} in {named} than in the others."),
             details: vec![DETAIL.into()],
-            commands: vec![format!("kv-cli{cluster} bucket shards {bucket}")],
+            commands: vec![format!("kv-cli{cluster} bucket shards {}", quoted(&shards[0].group.bucket))],
         })
     };
     let larger = find("data", OUTLIER_BYTES_MIN, |shard| shard.group.bytes);

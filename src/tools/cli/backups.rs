@@ -86,6 +86,9 @@ impl Backups {
         for (name, manifest) in &incomplete {
             note(format_args!("error: {name} {}", describe_gaps(&manifest.gaps).unwrap_or_default()));
         }
+        for (name, _) in backups.iter().filter(|(_, manifest)| !manifest.losses.is_empty()) {
+            note(format_args!("note: {name} was taken while the cluster reported a possible loss of writes"));
+        }
         let mut damaged = vec![];
         for member in &series.members {
             match &member.state {

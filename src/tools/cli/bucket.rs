@@ -5,7 +5,7 @@ use kv_admin::Tree;
 use kv_admin::buckets::{await_applied, read};
 use kv_admin::compat::read_extensions;
 use kv_cli_runtime::{CliError, Exit, Name, note};
-use kv_client::Client;
+use kv_client::{Client, ClientError};
 use kv_core::bucket::{BucketSettings, Buckets, PROPERTIES, Property};
 use kv_core::compat::is_extension;
 use kv_core::database::{MISTAKEN_BUCKET, MISTAKEN_BUCKET_NOTE};
@@ -197,7 +197,7 @@ async fn set(
     // The properties of the first release only set the defaults of requests.
     let sets_mode = properties.iter().any(|(name, _)| Property::named(name).is_ok_and(|known| known.since > 1));
     let request = TreeRequest::SetBucket { bucket: name.into(), properties };
-    let TreeAnswer::BucketSet { epoch, replication, bucket } = client.tree(request).await? else {
+    let TreeAnswer::BucketSet { epoch, replication, bucket } = client.tree(request).await.map_err(advised)? else {
         return Err(CliError::unexpected_response());
     };
     if sets_mode {
@@ -208,6 +208,13 @@ async fn set(
     let all = Buckets::resolve(extensions.join_report(&[(name.into(), bucket)]));
     print(&Name::new(name), true, &all, replication, epoch, output);
     Ok(())
+}
+
+fn advised(error: ClientError) -> CliError {
+    if !error.outcome_unknown() {
+        return error.into();
+    }
+    CliError::Advised { error, advice: "The properties may have been set. The command is safe to repeat.".into() }
 }
 
 /// If the properties have a number of shards that needs a copy of the bucket, it sets the others, waits for the swap,
@@ -227,7 +234,7 @@ async fn reshard(
     let Some(growth) = Growth::find(client, bucket, count, is_forced).await? else { return Ok(None) };
     let running = growth.check().await?;
     if !others.is_empty() {
-        client.tree(TreeRequest::SetBucket { bucket: bucket.into(), properties: others }).await?;
+        client.tree(TreeRequest::SetBucket { bucket: bucket.into(), properties: others }).await.map_err(advised)?;
     }
     let began = if let Some(began) = running { began } else { growth.start(output).await? };
     growth.watch(began).await?;

@@ -61,7 +61,9 @@ pub struct ClusterFile {
 impl ConnectOptions {
     /// `position` is the command's positional SERVERS argument, which overrides every other source.
     pub async fn connect(&self, position: Option<&str>) -> Result<Client, CliError> {
-        self.connect_with(self.builder(position)?).await
+        let node_dir = self.node_dir.clone().filter(|_| position.is_none());
+        let options = ConnectOptions { node_dir, ..self.clone() };
+        options.connect_with(options.builder(position)?).await
     }
 
     /// Adds the credentials to a [`ConnectOptions::builder`] and connects.

@@ -134,10 +134,11 @@ pub fn of_non_atomic_transactions(node: &NodeHandle, options: &str) -> Vec<Probl
     let (id, mut counts) = (node.config.node.id, node.redis.non_atomic.counts());
     counts.retain(|bucket, _| !node.ring.load().buckets.is_transactional(bucket));
     Vec::from_iter(counts.iter().map(|(bucket, number)| {
-        let (bucket, transactions) = (bucket.escape_ascii(), count(number, "transaction"));
+        let command = format!("kv-cli{options} bucket set {} transactions=true", quoted(bucket));
+        let bucket = bucket.escape_ascii();
+        let transactions = count(number, "transaction");
         let summary = format!("Node {id} ran {transactions} over several keys of bucket {bucket}.");
         let detail = "MULTI is atomic only per key there. If the application needs more, empty the bucket and run:";
-        let command = format!("kv-cli{options} bucket set {bucket} transactions=true");
         Problem::new(Severity::Notice, summary, detail, command)
     }))
 }
