@@ -4,10 +4,11 @@ use kv_config::TRANSACTIONAL_DATABASES_MAX;
 use kv_core::bucket::MemoryPolicy;
 use kv_core::database::DATABASES_MAX;
 use kv_redis::Behavior;
+use kv_redis::memory::parse_size;
 use toml::toml;
 
 use super::Result;
-use super::options::{number, size};
+use super::options::number;
 use super::syntax::Directive;
 
 pub struct Options {
@@ -28,7 +29,7 @@ impl Options {
     pub fn apply(&mut self, directive: &Directive) -> Result<bool> {
         match &*directive.name {
             "databases" => self.databases = number(directive.value()?, 1..=DATABASES_MAX)?,
-            "maxmemory" => self.max_bytes = size(directive.value()?).ok_or("expected a size, such as 100mb")?,
+            "maxmemory" => self.max_bytes = parse_size(directive.value()?).ok_or("expected a size, such as 100mb")?,
             "maxmemory-policy" => {
                 let unknown = || format!("expected one of {}", MemoryPolicy::names());
                 self.policy = MemoryPolicy::named(directive.value()?).ok_or_else(unknown)?;

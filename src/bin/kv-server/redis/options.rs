@@ -239,19 +239,3 @@ pub fn file_name(text: &str) -> Result<PathBuf> {
     let is_name = !text.contains('/') && !["", ".", ".."].contains(&text);
     if is_name { Ok(text.into()) } else { Err("expected a name without a directory".into()) }
 }
-
-/// Redis's units differ from KV's: `1kb` is 1024 bytes.
-pub fn size(text: &str) -> Option<u64> {
-    const UNITS: [(&str, u64); 8] = [
-        ("", 1),
-        ("b", 1),
-        ("k", 1000),
-        ("kb", 1 << 10),
-        ("m", 1_000_000),
-        ("mb", 1 << 20),
-        ("g", 1_000_000_000),
-        ("gb", 1 << 30),
-    ];
-    let digits = text.trim_end_matches(char::is_alphabetic);
-    digits.parse::<u64>().ok()?.checked_mul(choose(&text[digits.len()..], &UNITS).ok()?)
-}

@@ -19,12 +19,13 @@ use std::{fs, thread};
 use kv_cli_runtime::{Exit, block_on, now_ms};
 use kv_import::aof::AofOptions;
 use kv_redis::Behavior;
+use kv_redis::memory::parse_size;
 use kv_redis::persistence::{SavePoint, Settings};
 use tokio::sync::oneshot;
 
 use super::Result;
 use super::directory::Directory;
-use super::options::{file_name, size};
+use super::options::file_name;
 use super::syntax::Directive;
 
 const RELEASED: &str = "this directory was created by release 0.1.6, which never changes the files of Redis. To write \
@@ -71,7 +72,7 @@ impl Options {
             "aof-load-truncated" => self.aof.allows_cut_tail = directive.flag()?,
             "stop-writes-on-bgsave-error" => self.stops_writes = directive.flag()?,
             "proto-max-bulk-len" => {
-                self.bulk_bytes_max = size(directive.value()?).ok_or("expected a size, such as 512mb")?;
+                self.bulk_bytes_max = parse_size(directive.value()?).ok_or("expected a size, such as 512mb")?;
             }
             "save" => self.add_save_points(directive)?,
             _ => return Ok(false),

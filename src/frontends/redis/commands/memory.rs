@@ -41,25 +41,8 @@ impl Limit {
     }
 }
 
-/// A number with one of the units of `redis.conf`.
-fn parse_size(text: &str) -> Option<u64> {
-    const UNITS: [(&str, u64); 8] = [
-        ("", 1),
-        ("b", 1),
-        ("k", 1000),
-        ("kb", 1 << 10),
-        ("m", 1_000_000),
-        ("mb", 1 << 20),
-        ("g", 1_000_000_000),
-        ("gb", 1 << 30),
-    ];
-    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let (_, factor) = UNITS.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
-    digits.parse::<u64>().ok()?.checked_mul(factor)
-}
-
 fn set_limit(session: &Session, value: &str) -> CommandResult<Change> {
-    let max_bytes = parse_size(value).ok_or_else(|| invalid(LIMIT, "argument must be a memory value"))?;
+    let max_bytes = memory::parse_size(value).ok_or_else(|| invalid(LIMIT, "argument must be a memory value"))?;
     let is_current = max_bytes == Limit::of(&session.client).max_bytes;
     let value = if max_bytes == 0 { "none".into() } else { max_bytes.to_string() };
     change(&session.client, LIMIT, &value, is_current)

@@ -7,6 +7,23 @@ use kv_transactions::Transactions;
 
 use super::Client;
 
+/// A number with one of the units of `redis.conf`, in which `1kb` is 1024 bytes.
+pub fn parse_size(text: &str) -> Option<u64> {
+    const UNITS: [(&str, u64); 8] = [
+        ("", 1),
+        ("b", 1),
+        ("k", 1000),
+        ("kb", 1 << 10),
+        ("m", 1_000_000),
+        ("mb", 1 << 20),
+        ("g", 1_000_000_000),
+        ("gb", 1 << 30),
+    ];
+    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let (_, factor) = UNITS.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
+    digits.parse::<u64>().ok()?.checked_mul(factor)
+}
+
 impl Client {
     /// Whether `CONFIG SET` applies to all databases. A cluster that release 0.1.6 has created has no
     /// `databases_on_demand` until it switches to Redis's behavior.
