@@ -127,6 +127,14 @@ async fn top_includes_a_node_of_the_previous_release() {
     assert_eq!(lines(&mut nodes.connect(2).await, "CLIENT LIST").await.len(), 1);
 }
 
+#[tokio::test]
+async fn a_transaction_can_set_a_parameter_back() {
+    let nodes = Nodes::start(1).await;
+    let mut redis = nodes.connect(1).await;
+    redis.expect("MULTI; CONFIG SET slowlog-max-len 5; CONFIG SET slowlog-max-len 128; EXEC", "[OK, OK]").await;
+    redis.expect("CONFIG GET slowlog-max-len", "[slowlog-max-len, 128]").await;
+}
+
 /// What a server reports about the same commands, without times and addresses.
 async fn observations(address: &str, database: u32) -> Vec<String> {
     const INVALID: &str = "SLOWLOG GET -2; SLOWLOG GET x; CLIENT KILL ID 0; CLIENT KILL 127.0.0.1:1; \
