@@ -32,7 +32,7 @@ tls:
 
 # Admits Redis clients with a password and without TLS, as `requirepass` does. The other ports still require TLS.
 password:
-  # A Secret with the password, which must have no line break. Empty for none.
+  # A Secret with the password, which must have no line break and no '''. Empty for none.
   secretName: ""
   key: password
 
