@@ -9,7 +9,7 @@ COMMANDS ?= 1000000
 HISTORIES ?= 10000
 TEST_BUILD := --locked --workspace --all-features
 # The build of `make test ALL=1`, which all long tests share.
-LONG_TEST := RUSTC_WORKSPACE_WRAPPER="$${RUSTC_WORKSPACE_WRAPPER:-$(CURDIR)/tests/optimize.sh}" \
+LONG_TEST := RUSTC_WORKSPACE_WRAPPER="$${KV_TEST_WRAPPER:-$(CURDIR)/tests/optimize.sh}" \
 	cargo test $(TEST_BUILD) --config tests/optimize.toml
 TEST_RELEASE := KV_BIN=$(abspath $(BIN)) $(LONG_TEST) --test end_to_end -- --nocapture --test-threads 1
 CHAOS_TESTS := chaos::promises_hold chaos::callers_find_another_node chaos::both_sides chaos::one_impaired
@@ -101,6 +101,11 @@ lint-all: lint
 verify: lint-all ## check formatting, lints and rustdoc, and run `make test ALL=1`; changes no file
 	$(MAKE) test ALL=1
 
+# With these sizes, the check takes under two hours on two cores.
+release-check: SEEDS = 2
+release-check: MINUTES = 1
+release-check: COMMANDS = 30000
+release-check: HISTORIES = 300
 release-check: ## run every check on this commit, or only STEPS, and print a table; it resumes an earlier run
 	SEEDS=$(SEEDS) MINUTES=$(MINUTES) COMMANDS=$(COMMANDS) HISTORIES=$(HISTORIES) tests/release-check.sh $(STEPS)
 

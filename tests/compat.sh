@@ -44,7 +44,7 @@ fi
 
 # The result must not depend on the caller's KV settings.
 for variable in "${!KV_@}"; do
-    [[ $variable == KV_NEWER_REDIS ]] || unset "$variable"
+    [[ $variable == KV_NEWER_REDIS || $variable == KV_TEST_WRAPPER ]] || unset "$variable"
 done
 export KV_RELEASED_BIN=$programs
 
@@ -52,7 +52,7 @@ export KV_RELEASED_BIN=$programs
 flags=(--locked --workspace --all-features --test end_to_end)
 if [[ ${1:-} == all ]]; then
     flags+=(--config tests/optimize.toml)
-    export RUSTC_WORKSPACE_WRAPPER=${RUSTC_WORKSPACE_WRAPPER:-$PWD/tests/optimize.sh}
+    export RUSTC_WORKSPACE_WRAPPER=${KV_TEST_WRAPPER:-$PWD/tests/optimize.sh}
 fi
 cargo build "${flags[@]}" --lib
 

@@ -44,7 +44,8 @@ for way in "${ways[@]}"; do
         ;;
     package) in_new_root 'dpkg --install kv_*.deb; id kv; grep -q /usr/bin/kv-server /lib/systemd/system/kv@.service' ;;
     cargo)
-        cargo install --locked --git "file://$PWD" --root "$work/cargo" kv
+        # Optimization would only repeat the build of `make dist`.
+        cargo install --debug --locked --git "file://$PWD" --root "$work/cargo" kv
         (cd "$work" && PATH=$work/cargo/bin:$PATH bash -c "$serve")
         ;;
     *) echo "unknown way $way; use archive, package or cargo" >&2; exit 2 ;;

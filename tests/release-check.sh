@@ -8,20 +8,22 @@ results=$target/release-check/$(git rev-parse --short HEAD)-${SEEDS:?}-${MINUTES
 
 # Each step has a name, the programs that it needs, and the arguments of make.
 steps=(
-    'lints::lint-all'
-    'compat::compat ALL=1'
     'tests::test-clients test ALL=1 KV_SKIPPED_SUITE=/simulation-' # the step sim runs all of those
-    'console:npm chromium redis-cli:test-console'
-    'dist:debootstrap dpkg-shlibdeps ip:test-dist'
-    'explore::explore'
+    'compat::compat ALL=1'
+    'redis:redis-server:redis-check'
     'chaos::chaos'
     'chaos-transactional::chaos TRANSACTIONAL=1'
     'chaos-hosts:ip nft:chaos HOSTS=1'
-    'fuzz:cargo-fuzz:fuzz'
-    'redis:redis-server:redis-check'
+    'console:npm chromium redis-cli:test-console'
     'large-set::test-large-set'
+    'dist:debootstrap dpkg-shlibdeps ip:test-dist'
+    'lints::lint-all'
+    'explore::explore'
+    'fuzz:cargo-fuzz:fuzz'
     'sim::sim'
 )
+# The simulation has its own clock, so it can run beside the other steps whenever they leave a core idle.
+background_step=sim
 
 for name; do
     [[ " ${steps[*]%%:*} " == *" $name "* ]] || { echo "unknown step $name; use: ${steps[*]%%:*}" >&2; exit 2; }
@@ -41,6 +43,8 @@ for pair in KV_NEWER_REDIS=newer-redis/bin/redis-server KV_REDIS_8=redis-8/bin/r
     [[ -v ${pair%=*} || ! -e $target/${pair#*=} ]] || export "${pair%=*}=$target/${pair#*=}"
 done
 unset KV_TEST_SECONDS
+# This selects the test build of .ci/run.
+export KV_TEST_WRAPPER=$PWD/.ci/clippy
 
 # run NAME PROGRAMS ARGUMENT... prints the result.
 run() {
@@ -55,19 +59,38 @@ run() {
     if ((skipped)); then echo "skipped in part: see $log"; else echo passed; fi
 }
 
-mkdir -p "$results"
-require_commit
-for step in "${steps[@]}"; do
-    IFS=: read -r name programs arguments <<<"$step"
-    [[ $# == 0 || " $* " == *" $name "* ]] || continue
-    ! grep -qs ' passed$' "$results/$name" || continue
+# check STEP records its result, unless it has already passed.
+check() {
+    local name programs arguments result start=$SECONDS
+    IFS=: read -r name programs arguments <<<"$1"
+    ! grep -qs ' passed$' "$results/$name" || return 0
     echo "== $name: make $arguments >$results/$name.log"
-    SECONDS=0
     read -ra arguments <<<"$arguments"
     result=$(run "$name" "$programs" "${arguments[@]}")
     require_commit
-    printf '%7d  %s\n' $SECONDS "$result" >"$results/$name"
+    printf '%7d  %s\n' $((SECONDS - start)) "$result" >"$results/$name"
+}
+
+mkdir -p "$results"
+require_commit
+foreground=()
+for step in "${steps[@]}"; do
+    name=${step%%:*}
+    [[ $# == 0 || " $* " == *" $name "* ]] || continue
+    if [[ $name != "$background_step" ]]; then
+        foreground+=("$step")
+        continue
+    fi
+    set -m # a process group of its own, so that an interruption ends the step with its children
+    (chrt --idle --pid 0 $BASHPID; check "$step") &
+    set +m
+    background=$!
+    trap 'kill -- "-$background" 2>/dev/null' EXIT
 done
+for step in "${foreground[@]}"; do
+    check "$step"
+done
+wait
 
 status=0
 printf '\nCommit %s, SEEDS=%s, MINUTES=%s, COMMANDS=%s, HISTORIES=%s\n' \
@@ -77,4 +100,5 @@ for name in "${steps[@]%%:*}"; do
     printf '%-20s %s\n' "$name" "$(cat "$results/$name" 2>/dev/null || printf '%7s  not run' -)"
     grep -qs ' passed$' "$results/$name" || status=1
 done
+echo "This run took $((SECONDS / 60)) minutes."
 exit $status

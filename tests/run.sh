@@ -20,7 +20,7 @@ flags=(--locked --workspace --all-features)
 mode=${1:-quick}
 if [[ $mode == all ]]; then
     flags+=(--config tests/optimize.toml)
-    export RUSTC_WORKSPACE_WRAPPER=${RUSTC_WORKSPACE_WRAPPER:-$PWD/tests/optimize.sh}
+    export RUSTC_WORKSPACE_WRAPPER=${KV_TEST_WRAPPER:-$PWD/tests/optimize.sh}
     skipped_suite='^$'
     end_to_end_filters=()
 else

@@ -13,7 +13,7 @@ run() {
 }
 export -f run
 
-export RUSTC_WORKSPACE_WRAPPER=${RUSTC_WORKSPACE_WRAPPER:-$PWD/tests/optimize.sh}
+export RUSTC_WORKSPACE_WRAPPER=${KV_TEST_WRAPPER:-$PWD/tests/optimize.sh}
 program=$(cargo test --locked --workspace --all-features --config tests/optimize.toml --test simulation --no-run \
     --message-format json-render-diagnostics |
     sed -n '/"kind":\["test"\]/s/.*"executable":"\([^"]*\)".*/\1/p')
