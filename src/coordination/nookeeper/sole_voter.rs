@@ -23,17 +23,17 @@ pub(super) async fn answer(
     }
     // Before the check, so that Raft rejects the request if a later leader adds entries in between.
     let own_last_log = raft.data_metrics().borrow().last_log;
-    let candidate_last_log = request.last_log_id;
-    let is_pending = raft.with_raft_state(move |state| {
+    let committed = raft.with_raft_state(move |state| {
         let membership = state.membership_state.effective();
-        // A candidate that has returned to a volume snapshot can lack committed entries after all.
         let committed = state.committed.max(*state.membership_state.committed().log_id());
-        membership.voter_ids().eq([candidate]) && *membership.log_id() > committed && candidate_last_log >= committed
+        let is_pending = membership.voter_ids().eq([candidate]) && *membership.log_id() > committed;
+        is_pending.then_some(committed)
     });
-    if !is_pending.await.ok()? {
-        return None;
-    }
-    let response = raft.vote(VoteRequest::new(request.vote, request.last_log_id.max(own_last_log))).await.ok()?;
-    // The candidate's pre-vote compares the logs itself.
-    Some(Answer::Vote(VoteResponse { last_log_id: None, ..response }))
+    let committed = committed.await.ok()??;
+    // A candidate that has returned to a volume snapshot can lack committed entries after all.
+    let has_committed = request.last_log_id >= committed;
+    let last_log = if has_committed { request.last_log_id.max(own_last_log) } else { request.last_log_id };
+    let response = raft.vote(VoteRequest::new(request.vote, last_log)).await.ok()?;
+    // A pre-vote names no log entry. The candidate compares its log with this one.
+    Some(Answer::Vote(VoteResponse { last_log_id: committed, ..response }))
 }

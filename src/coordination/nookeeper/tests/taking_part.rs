@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::raft::VoteRequest;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId, Membership, Vote};
 
 use super::support::{Cluster, id, timing, until};
 use crate::api::Service;
 use crate::conformance::path;
+use crate::nookeeper::link::message::Answer;
 use crate::nookeeper::types::{Endpoint, Types};
-use crate::nookeeper::{FoundError, Timing, store};
+use crate::nookeeper::{FoundError, Timing, sole_voter, store};
 use crate::state::State;
 use crate::tree::CreateMode;
 
@@ -70,17 +72,23 @@ fn membership_entry(index: u64, voters: &[&[u128]]) -> Entry<Types> {
     Entry { log_id, payload: EntryPayload::Membership(Membership::new(voters, nodes)) }
 }
 
+fn demotion_of_the_leader() -> [Entry<Types>; 3] {
+    [membership_entry(0, &[&[1, 2]]), membership_entry(1, &[&[1, 2], &[2]]), membership_entry(2, &[&[2]])]
+}
+
+async fn store_log(cluster: &Cluster, number: u128, entries: &[Entry<Types>]) {
+    let (mut log, _machine) = store::open(cluster.database(number)).unwrap();
+    log.save_vote(&Vote::new_committed(1, id(1))).await.unwrap();
+    log.blocking_append(entries.to_vec()).await.unwrap();
+}
+
 #[tokio::test]
 async fn the_last_voter_is_elected_after_the_leader_crashed_while_it_demoted_itself() {
     let mut cluster = Cluster::empty(timing());
-    let entries =
-        [membership_entry(0, &[&[1, 2]]), membership_entry(1, &[&[1, 2], &[2]]), membership_entry(2, &[&[2]])];
+    let entries = demotion_of_the_leader();
     // Only the former leader has the entry that ends joint consensus.
-    for (number, length) in [(1, 3), (2, 2)] {
-        let (mut log, _machine) = store::open(cluster.database(number)).unwrap();
-        log.save_vote(&Vote::new_committed(1, id(1))).await.unwrap();
-        log.blocking_append(entries[..length].to_vec()).await.unwrap();
-    }
+    store_log(&cluster, 1, &entries).await;
+    store_log(&cluster, 2, &entries[..2]).await;
     cluster.start(1).await;
     cluster.start(2).await;
     cluster.desired(&[1, 2], &[2]);
@@ -89,6 +97,21 @@ async fn the_last_voter_is_elected_after_the_leader_crashed_while_it_demoted_its
     session.create(&path("/a"), Bytes::new(), CreateMode::Persistent).await.unwrap();
     until("the former leader to follow", || cluster.data(1, "/a").is_some()).await;
     until("one voter", || cluster.nodes().all(|node| node.voters().into_keys().eq([id(2)]))).await;
+}
+
+#[tokio::test]
+async fn the_last_voter_needs_the_committed_entries_of_the_former_leader() {
+    let mut cluster = Cluster::empty(timing());
+    let entries = demotion_of_the_leader();
+    store_log(&cluster, 1, &entries).await;
+    cluster.start(1).await;
+    for (last, is_granted) in [(0, false), (1, true)] {
+        let request = VoteRequest::new(Vote::new(10, id(2)), Some(entries[last].log_id));
+        let answer = sole_voter::answer(&cluster.node(1).0.raft, id(2), &request).await;
+        let Some(Answer::Vote(response)) = answer else { panic!("{answer:?}") };
+        assert_eq!(response.vote_granted, is_granted);
+        assert_eq!(response.last_log_id, Some(entries[1].log_id));
+    }
 }
 
 #[tokio::test]
