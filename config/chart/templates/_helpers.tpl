@@ -5,13 +5,13 @@
 {{- end -}}
 {{- end -}}
 
-{{/* One line for each key of a map, which --set nests at the dots. Takes a prefix and the map. */}}
+{{/* One line for each key of a map, which --set nests at the dots. Takes a prefix and the map. Omits nulls. */}}
 {{- define "kv.settings" -}}
 {{- $prefix := first . -}}
 {{- range $key, $value := last . -}}
 {{- if kindIs "map" $value -}}
 {{ include "kv.settings" (list (print $prefix $key ".") $value) }}
-{{- else }}
+{{- else if not (kindIs "invalid" $value) }}
 {{ $prefix }}{{ $key }} = {{ toJson $value | replace "$" "$$" }}
 {{- end -}}
 {{- end -}}

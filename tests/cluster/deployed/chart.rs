@@ -133,6 +133,9 @@ fn mistaken_values_are_refused() {
         ("nodes=0", "nodes"),
         ("memory=2GB", "memory"),
         ("memory=512m", "memory"),
+        ("memory=0Gi", "memory"),
+        ("storage.size=0.0Gi", "size"),
+        ("cpu=0m", "cpu"),
         ("backup.mode=daily", "mode"),
         ("password=secret", "password"),
         ("monitoring.enabled=true,monitoring.rules=config/alerts.yaml", "--set-file"),
@@ -164,6 +167,15 @@ fn a_setting_reaches_the_node_with_its_dollar_signs() {
     let Some(document) = programs.stateful_set(&network, &format!("settings.resp.password={password}")) else { return };
     let pod = Set(&document).pod(&network, 0, 1);
     assert_contains(&pod.environment["KV_SET"], &[&format!("resp.password = \"{password}\"\n")]);
+}
+
+#[test]
+fn a_null_setting_is_omitted() {
+    let Some(network) = Network::new() else { return };
+    let Some(programs) = Programs::find(&network) else { return };
+    let Some(document) = programs.stateful_set(&network, "settings.resp.databases=null") else { return };
+    let pod = Set(&document).pod(&network, 0, 1);
+    assert!(!pod.environment["KV_SET"].contains("resp.databases"));
 }
 
 #[test]
