@@ -263,6 +263,7 @@ async fn one_node_grows_to_three() {
     redis.expect("LPOP jobs", "a").await;
     servers[0].start(&joining(0)).await.expect("AUTH pw; SELECT 1; LPOP jobs", "b").await;
     servers[2].admin("cluster status").unwrap();
+    servers[2].admin(&format!("cluster status --servers {}", native[1])).unwrap();
     servers[2].process = None;
     assert_contains(&servers[2].refusal(common).await, &["--kv-join"]);
 }

@@ -16,7 +16,7 @@ pub fn advice(failed: &CliError, cluster: &str) -> Option<String> {
     let advice = match (error, failed.exit()) {
         (ClientError::Connect { .. }, _) if error.is_denied() || error.is_tls_failure() => {
             "Set KV_TLS to a file from `kv-cli certs`: your own .pem, or ca.crt together with KV_USER and \
-             KV_SECRET."
+             KV_SECRET. For `kv-server redis`, pass its dir as --node-dir."
                 .into()
         }
         (_, Exit::Denied) => "An administrator can list permissions with `kv-cli user list` and add them with \

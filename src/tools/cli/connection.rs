@@ -16,6 +16,7 @@ use crate::node_directory::NodeDirectory;
 use crate::options::path;
 
 const KV_SERVERS: &str = "KV_SERVERS";
+const KV_NODE_DIR: &str = "KV_NODE_DIR";
 /// The secret has no command-line option, because process arguments are visible to every local user.
 const KV_SECRET: &str = "KV_SECRET";
 /// The nodes that `make cluster` starts.
@@ -29,9 +30,8 @@ pub struct ConnectOptions {
     /// Read the node list from a cluster.toml or node.toml
     #[arg(long, value_name = "FILE", global = true, value_parser = path())]
     config: Option<PathBuf>,
-    /// Use the port and the certificate of the `kv-server redis` that has this dir
+    /// Use the port and the certificate of the `kv-server redis` that has this dir [env: KV_NODE_DIR]
     #[arg(long, value_name = "FOLDER", global = true, value_parser = path_or_empty())]
-    #[arg(env = "KV_NODE_DIR", hide_env_values = true)]
     node_dir: Option<PathBuf>,
     /// Connect with TLS. The PEM file holds a certificate, its key and the trusted CAs, or only the CAs. A directory
     /// holds tls.crt, tls.key and ca.crt, or only ca.crt
@@ -61,9 +61,9 @@ pub struct ClusterFile {
 impl ConnectOptions {
     /// `position` is the command's positional SERVERS argument, which overrides every other source.
     pub async fn connect(&self, position: Option<&str>) -> Result<Client, CliError> {
-        let node_dir = self.node_dir.clone().filter(|_| position.is_none());
-        let options = ConnectOptions { node_dir, ..self.clone() };
-        options.connect_with(options.builder(position)?).await
+        let list = position.map(str::to_owned).or(self.list.clone());
+        let options = ConnectOptions { list, ..self.clone() };
+        options.connect_with(options.builder(None)?).await
     }
 
     /// Adds the credentials to a [`ConnectOptions::builder`] and connects.
@@ -71,7 +71,7 @@ impl ConnectOptions {
         if let Some(file) = self.tls() {
             client = client.tls(file);
         } else if let Some(directory) = self.node_dir() {
-            client = client.tls(NodeDirectory::find(directory)?.certificate()?);
+            client = client.tls(NodeDirectory::find(&directory)?.certificate()?);
         }
         if let Some(user) = self.login.as_ref().filter(|user| !user.is_empty()) {
             let missing = || CliError::Usage(format!("set {KV_SECRET} to the secret of user {user}"));
@@ -98,10 +98,12 @@ impl ConnectOptions {
         self.tls.as_deref().filter(|file| !file.as_os_str().is_empty())
     }
 
-    /// An explicit list of servers overrides it.
-    fn node_dir(&self) -> Option<&Path> {
-        let is_overridden = self.list.is_some() || self.config.is_some();
-        self.node_dir.as_deref().filter(|directory| !directory.as_os_str().is_empty() && !is_overridden)
+    /// Servers on the command line may belong to another cluster, so only the option applies to them.
+    fn node_dir(&self) -> Option<PathBuf> {
+        let has_servers = self.list.is_some() || self.config.is_some();
+        let variable = std::env::var_os(KV_NODE_DIR).filter(|_| !has_servers);
+        let directory = self.node_dir.clone().or(variable.map(|path| resolve(Path::new(""), Path::new(&path))));
+        directory.filter(|directory| !directory.as_os_str().is_empty())
     }
 
     /// Returns the options that select the same cluster and credentials, for use in suggested commands.
@@ -111,8 +113,10 @@ impl ConnectOptions {
             (None, Some(file)) => format!(" --config {}", quoted(file.as_os_str().as_bytes())),
             (None, None) => String::new(),
         };
+        if let Some(directory) = &self.node_dir {
+            arguments += &format!(" --node-dir {}", quoted(directory.as_os_str().as_bytes()));
+        }
         let who = [
-            ("node-dir", "KV_NODE_DIR", self.node_dir().map(Path::as_os_str)),
             ("tls", "KV_TLS", self.tls().map(Path::as_os_str)),
             ("user", "KV_USER", self.login.as_ref().map(OsStr::new)),
         ];
@@ -146,7 +150,7 @@ impl ConnectOptions {
             }
             (Some(list), _, _) => list.to_string(),
             (None, Some(file), _) => return from_file(file),
-            (None, None, _) if let Some(directory) = self.node_dir() => NodeDirectory::find(directory)?.address()?,
+            (None, None, _) if let Some(directory) = self.node_dir() => NodeDirectory::find(&directory)?.address()?,
             (None, None, Some(list)) if !list.trim().is_empty() => list,
             _ => LOCAL.into(),
         };
