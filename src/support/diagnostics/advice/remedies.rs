@@ -24,9 +24,10 @@ pub fn for_refusal(refusal: &Refusal, cluster: &str) -> String {
         Refusal::Down { node } => {
             format!("Start node {node}, stage `{kv_cluster} remove {node}` if it is lost, or commit with --force.")
         }
-        Refusal::FewerOwners { .. } => {
-            format!("Add a node in the same plan (`{kv_cluster} join`), or commit with --force.")
-        }
+        Refusal::FewerOwners { after, .. } => format!(
+            "Add a node in the same plan (`{kv_cluster} join`), stage `{kv_cluster} replication {after}`, or commit \
+             with --force."
+        ),
         Refusal::FewerZones { .. } => {
             format!("Add a node from another zone in the same plan (`{kv_cluster} join`), or commit with --force.")
         }

@@ -229,6 +229,7 @@ mod tests {
         let text = shown(&planned(&[Action::Leave { node: NodeId(3) }]));
         assert!(text.contains("* Rejected: each partition would have "), "{text}");
         assert!(text.contains("\n  Add a node in the same plan (`kv-cli -x cluster join`)"), "{text}");
+        assert!(text.contains("stage `kv-cli -x cluster replication 2`"), "{text}");
         assert!(!text.contains("starts the rebalance"), "{text}");
         let text = shown(&planned(&[]));
         let reason = Refusal::Nothing;

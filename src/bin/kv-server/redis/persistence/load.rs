@@ -31,7 +31,8 @@ use crate::redis::{Result, databases};
 
 const INCOMPLETE: &str = "it was not loaded completely; the log names the keys and libraries";
 const LIMITS_ADVICE: &str = "If a value is too large, set proto-max-bulk-len, which allows up to 64 MiB, or `kv-set \
-                             limits.object_bytes_max BYTES`.";
+                             limits.object_bytes_max BYTES`. Delete or rename an empty key in Redis, and then \
+                             send it SAVE or, for an AOF, BGREWRITEAOF.";
 
 #[derive(Clone)]
 pub enum Source {
