@@ -281,6 +281,24 @@ async fn it_finishes_after_the_kill_of_each_node() {
 }
 
 #[tokio::test]
+async fn a_disk_that_fills_up_at_once_turns_it_back() {
+    let Some(disk) = SmallDisk::mount_or_skip() else { return };
+    let mut nodes = Nodes::prepare_setup(Setup { disks: [(3, disk.path().into())].into(), ..Nodes::setup(3, TIMING) });
+    files::append(&nodes.cluster.path("cluster.toml"), "[buckets.default]\ntransactions = true\n");
+    nodes.run_all().await;
+    let mut redis = nodes.connect(1).await;
+    write_all_types(&mut redis).await;
+    start_slow_copy(&nodes, "shards=3").await;
+    disk.fill(0).unwrap();
+    let reason = until("it is turned back", async || {
+        redis.last_reply(&format!("SET filler {}", "x".repeat(20_000))).await;
+        let report = report(&nodes).await["resharding"].clone();
+        (report["phase"] == "turned_back").then(|| report["detail"].to_string())
+    });
+    assert_contains(&reason.await, &["the disk of node 3 is nearly full"]);
+}
+
+#[tokio::test]
 async fn a_full_disk_turns_it_back() {
     let Some(disk) = SmallDisk::mount_or_skip() else { return };
     let mut nodes = Nodes::prepare_setup(Setup { disks: [(1, disk.path().into())].into(), ..Nodes::setup(1, TIMING) });

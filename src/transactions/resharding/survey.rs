@@ -112,10 +112,12 @@ impl Transactions {
         let serving = self.shards(bucket).unwrap_or_default();
         let free = (checks_disk && node.env.has_threads()).then(|| free_bytes(&config.data_dir).ok()).flatten();
         let copies = serving.iter().filter_map(|group| Some((group.id(), lock(&group.local).copy_progress.clone()?)));
+        let gate = &self.services.gate;
         NodeState {
             epoch,
             available_bytes: free.map(|free| free.saturating_sub(config.storage.disk_free_bytes_min)),
-            is_disk_full: !self.services.gate.is_open() && !self.services.gate.has_failed(),
+            // A disk that fills up at once makes a write fail, which must not hide the cause.
+            is_disk_full: gate.is_exhausted() || !gate.is_open() && !gate.has_failed(),
             cross_slot: serving.iter().map(|group| group.settings.counters.cross_slot.load(Ordering::Relaxed)).sum(),
             has_requests: self.other_shards(bucket).iter().any(|group| group.client.tracker.has_requests()),
             copies: copies.collect(),
