@@ -35,7 +35,7 @@ const CLIENT: &[Command] = &[
         .note("Covers all nodes. Another user's connections need the admin permission."),
     Command::new("client|pause", -3, Cluster(Right::Admin), "timeout [WRITE | ALL]", Task(pause::pause))
         .flags(&[Flag::NotInTransaction])
-        .note("Only on a single node. Keys still expire, and `WRITE` also delays every `EXEC`."),
+        .note("Only on a single node, and not in `MULTI`. Keys still expire, and `WRITE` also delays every `EXEC`."),
     Command::new("client|unpause", 2, Cluster(Right::Admin), "", Task(pause::unpause)),
     Command::new("client|reply", 3, Login, "ON | OFF | SKIP", Session(connection::client_reply)),
     Command::new("client|unblock", -3, Login, "id [TIMEOUT | ERROR]", Task(connection::client_unblock))
@@ -129,7 +129,7 @@ const MODULE: &[Command] = &[Command::new("module|list", 2, Login, "", Stateless
 const CONFIG: &[Command] = &[
     Command::new("config|get", -3, Cluster(Right::Watch), "pattern [pattern ...]", Task(config::get)),
     Command::new("config|set", -4, Cluster(Right::Admin), "name value [name value ...]", Task(config::set))
-        .note("Accepts any current value. Its error lists the parameters that it can change."),
+        .note("Accepts any current value. Its error lists the parameters that it can change. `MULTI` applies it last."),
     Command::new("config|resetstat", 2, Cluster(Right::Admin), "", Task(info::reset_statistics))
         .note("Resets this node's `INFO`, but not its metrics."),
 ];
