@@ -34,7 +34,10 @@ pub async fn run(seed: u64, length: Duration) {
     let faults = FAULTS.into_iter().cycle().skip(seed as usize % FAULTS.len());
     for fault in faults.take_while(|_| began.elapsed() < length) {
         let buckets = "[buckets.db1]\ntransactions = true\n";
-        let mut nodes = Nodes::prepare_setup(Setup { buckets, relayed: true, all_protocols: true, ..Setup::default() });
+        // The shorter lease of other tests can expire while a slow disk leads the coordination service.
+        let coordination = "session_timeout_ms = 10000\n".into();
+        let setup = Setup { buckets, coordination, relayed: true, all_protocols: true, ..Setup::default() };
+        let mut nodes = Nodes::prepare_setup(setup);
         if !nodes.cluster.enable_disk_faults_or_skip() {
             return;
         }
