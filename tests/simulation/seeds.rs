@@ -15,7 +15,7 @@ use kv_test_support::numbers::number;
 use crate::logging;
 use crate::plan::Plan;
 use crate::run::{Report, run, run_checked};
-use crate::shrink::{Part, smallest};
+use crate::shrink::{self, Part};
 
 pub fn seeds(default_count: u64) -> std::ops::Range<u64> {
     let first = number("KV_SIM_SEED").unwrap_or(0);
@@ -119,7 +119,7 @@ pub fn run_and_explain(plan: impl Fn() -> Plan, replay: &str, may_shrink: bool) 
     if !report.passes() {
         println!("seed {} FAILS\n{}\nagain: {replay}", plan().seed, report.failure());
         let shrinks = may_shrink && !is_traced && number("KV_SIM_SHRINK") != Some(0);
-        if shrinks && let Some((part, report)) = smallest(plan, &report) {
+        if shrinks && let Some((part, report)) = shrink::smallest(plan, &report, shrink::TIME_LIMIT) {
             println!("this is enough:\n{}\nagain: KV_SIM_ONLY=\"{part}\" {replay}", report.failure());
         }
     }

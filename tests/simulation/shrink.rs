@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use crate::plan::Plan;
 use crate::run::{CLIENTS, Report, run};
 
-/// The time limit for shrinking.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// How long a failing test spends on shrinking.
+pub const TIME_LIMIT: Duration = Duration::from_secs(120);
 
 /// The parts of a plan to execute: all of them, or only the named ones.
 #[derive(Clone, Default, Debug)]
@@ -83,12 +83,12 @@ fn failure_kinds(report: &Report) -> impl Iterator<Item = String> {
 }
 
 /// Finds a minimal plan with the first kind of failure in `report`. Returns its part names and its report.
-pub fn smallest(plan: impl Fn() -> Plan, report: &Report) -> Option<(String, Report)> {
+pub fn smallest(plan: impl Fn() -> Plan, report: &Report, time_limit: Duration) -> Option<(String, Report)> {
     let kind = failure_kinds(report).next()?;
-    let until = Instant::now() + PATIENCE;
+    let started = Instant::now();
     let mut least = None;
     let left = shrink(parts(&plan(), report.strikes), |names| {
-        if Instant::now() > until {
+        if started.elapsed() > time_limit {
             return false;
         }
         let report = run(Plan { part: Part::of(names), ..plan() });
@@ -123,7 +123,7 @@ mod tests {
         use kv_core::mutants::{Mutant, activate};
         activate(Some(Mutant::DropDot));
         let report = run(Plan::of(0));
-        let (left, short) = smallest(|| Plan::of(0), &report).expect("it fails");
+        let (left, short) = smallest(|| Plan::of(0), &report, Duration::MAX).expect("it fails");
         activate(None);
         println!("{left}\n{}", short.failure());
         assert_eq!(failure_kinds(&short).next(), failure_kinds(&report).next());
