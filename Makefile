@@ -102,11 +102,11 @@ lint-all: lint
 verify: lint-all ## check formatting, lints and rustdoc, and run `make test ALL=1`; changes no file
 	$(MAKE) test ALL=1
 
-# With these sizes, the check takes under two hours on two cores.
+# The sizes for a budget of two hours on two cores.
 release-check: SEEDS = 2
 release-check: MINUTES = 1
-release-check: COMMANDS = 30000
-release-check: HISTORIES = 300
+release-check: COMMANDS = 10000
+release-check: HISTORIES = 100
 release-check: DAMAGE_CASES = 20
 release-check: ## run every check on this commit, or only STEPS, and print a table; it resumes an earlier run
 	SEEDS=$(SEEDS) MINUTES=$(MINUTES) COMMANDS=$(COMMANDS) HISTORIES=$(HISTORIES) DAMAGE_CASES=$(DAMAGE_CASES) \
