@@ -7,20 +7,21 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 sizes=${SEEDS:?}-${MINUTES:?}-${COMMANDS:?}-${HISTORIES:?}-${DAMAGE_CASES:?}
 results=$target/release-check/$(git rev-parse --short HEAD)-$sizes
 
-# Each step has a name, the programs that it needs, and the arguments of make.
+# Each step has a name, the programs that it needs, and the arguments of make. The steps that CI lacks come first,
+# because they are the most likely to fail.
 steps=(
+    'lints::lint-all'
+    'console:npm chromium redis-cli:test-console'
+    'dist:debootstrap dpkg-shlibdeps ip:test-dist'
+    'fuzz:cargo-fuzz:fuzz'
+    'large-set::test-large-set'
+    'explore::explore'
     'tests::test-clients test ALL=1 KV_SKIPPED_SUITE=/simulation-' # the step sim runs all of those
     'compat::compat ALL=1'
     'redis:redis-server:redis-check'
     'chaos::chaos'
     'chaos-transactional::chaos TRANSACTIONAL=1'
     'chaos-hosts:ip nft:chaos HOSTS=1'
-    'console:npm chromium redis-cli:test-console'
-    'large-set::test-large-set'
-    'dist:debootstrap dpkg-shlibdeps ip:test-dist'
-    'lints::lint-all'
-    'explore::explore'
-    'fuzz:cargo-fuzz:fuzz'
     'sim::sim'
 )
 # The simulation has its own clock, so it can run beside the other steps whenever they leave a core idle.
