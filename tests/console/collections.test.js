@@ -37,7 +37,7 @@ for (const [db, kind] of Object.entries({ 1: "an ordinary", 2: "a merging", 3: "
     await redis("INCRBY", "string", "123");
 
     const listed = [];
-    for (let cursor = ""; cursor !== null; ) {
+    for (let cursor = ""; cursor !== null;) {
       const page = await (await fetch(`${url("keys", { details: true })}&cursor=${cursor}`)).json();
       listed.push(...page.details.map(({ type, size }) => `${type} ${size}`));
       cursor = page.cursor;
@@ -47,7 +47,7 @@ for (const [db, kind] of Object.entries({ 1: "an ordinary", 2: "a merging", 3: "
       const [[value], names] = [(await get("key", { key: type, paged: true })).values, []];
       assert.deepEqual([value.type, value.size, value.rows], [type, 250, []]);
       assert.equal((await get("key", { key: type })).values[0].rows.length, 250);
-      for (let cursor = ""; cursor !== null; ) {
+      for (let cursor = ""; cursor !== null;) {
         const page = await get("elements", { key: type, type, cursor });
         assert.ok(page.rows.length <= 100);
         names.push(...page.rows.map(({ cells }) => /element\d+/.exec(cells)[0]));
