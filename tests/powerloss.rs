@@ -391,7 +391,7 @@ fn fjall_may_be_killed_at_any_moment() {
         let acknowledged = File::create(root.with_file_name("acknowledged")).unwrap();
         let (sender, receiver) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
-            for number in 0.. {
+            for number in 0..u32::MAX {
                 insert_batch(&database, &keyspace, number);
                 database.persist(PersistMode::SyncAll).unwrap();
                 acknowledged.write_all_at(&number.to_be_bytes(), 0).unwrap();

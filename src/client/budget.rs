@@ -23,12 +23,12 @@ impl Default for Budget {
 impl Budget {
     pub fn earn(&self) {
         let more = |saved: u32| Some((saved + EARNED).min(SAVED_MAX));
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
     }
 
     /// Takes a token if one is available.
     pub fn spend(&self) -> bool {
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |saved| saved.checked_sub(SPENT)).is_ok()
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |saved| saved.checked_sub(SPENT)).is_ok()
     }
 }
 

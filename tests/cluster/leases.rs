@@ -155,7 +155,7 @@ impl Observer for EndsLease {
     }
 
     fn strict_counted(&self, _: StoreId) {
-        if self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)) == Ok(1) {
+        if self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)) == Ok(1) {
             self.lease.get().unwrap().end();
         }
     }

@@ -70,7 +70,7 @@ async fn problems_on_different_nodes_are_found_through_any_node() {
     reporter.expect(&format!("SELECT 1; {SLOW_SCRIPT}"), "nil").await;
     let native = nodes.cluster.patient_client().await;
     let load = async {
-        for i in 0_u64.. {
+        for i in 0..u64::MAX {
             reader
                 .expect(&format!("SELECT 1; GET warm; SELECT 0; GET cold{i}; GET hot; GET hot; GET hot"), "nil")
                 .await;

@@ -150,7 +150,7 @@ async fn exclusive_commands_see_local_writes_and_a_zone_survives_its_node() {
     }));
     let writers = join_all((4..=6).map(async |id| {
         let mut redis = regions.connect(id).await;
-        for number in 0.. {
+        for number in 0..u32::MAX {
             redis.expect(&format!("SADD busy {id}-{number}"), "1").await;
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

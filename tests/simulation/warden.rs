@@ -149,7 +149,7 @@ impl Visitor {
         loop {
             let asked = turmoil::sim_elapsed().unwrap().as_micros() as Micros;
             if let Ok(Ok((line, is_served))) = timeout(PATIENCE, self.read(open.take())).await {
-                open = Some(line).filter(|_| self.stays);
+                open = self.stays.then_some(line);
                 if is_served {
                     recorder.record(What::Served { user: self.user.clone(), node: self.node, asked });
                 }

@@ -65,6 +65,7 @@ pub(super) struct Network {
 }
 
 impl Network {
+    #[allow(clippy::result_large_err, reason = "openraft requires this error type")]
     async fn call<E: std::error::Error>(&self, body: bytes::Bytes) -> Result<Answer, Failure<E>> {
         let answer = self.links.call(self.to, &self.endpoint, body).await;
         // Always `Unreachable`: openraft retries a `NetworkError` without backoff.

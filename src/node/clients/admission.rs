@@ -111,14 +111,14 @@ impl Admission {
 
     fn slot(self: &Arc<Self>) -> Option<CountedCall> {
         let one_more = |taken: u32| (taken < self.limit).then_some(taken + 1);
-        let taken = self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
+        let taken = self.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
         taken.is_ok().then(|| CountedCall { of: self.clone(), generation: None })
     }
 
     /// One call always fits: an object may be larger than the limit.
     fn room(self: &Arc<Self>, bytes: u64) -> Option<Room> {
         let more = |held: u64| Some(held.saturating_add(bytes)).filter(|all| held == 0 || *all <= self.bytes_max);
-        let held = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let held = self.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
         held.is_ok().then(|| Room { of: self.clone(), bytes })
     }
 }

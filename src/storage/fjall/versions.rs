@@ -74,7 +74,9 @@ impl Versions {
             },
             manifests: BTreeMap::new(),
         };
-        for mut entry in body.chunks_exact(ENTRY_BYTES) {
+        let (entries, _) = body.as_chunks::<ENTRY_BYTES>();
+        for entry in entries {
+            let mut entry = entry.as_slice();
             versions.raise(entry.get_u16(), entry.get_u64());
         }
         versions

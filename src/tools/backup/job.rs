@@ -116,7 +116,10 @@ impl BackupJob<'_> {
     /// Returns the result of [`SeriesWriter::needs_full`].
     fn copy<'a>(&'a self, source: &'a mut Source, writer: &'a mut SeriesWriter) -> CliFuture<'a, Option<String>> {
         Box::pin(async move {
-            let write = async |page| Ok(Some(writer.add(page).await?).filter(|_| writer.needs_full(false).is_none()));
+            let write = async |page| {
+                let added = writer.add(page).await?;
+                Ok(writer.needs_full(false).is_none().then_some(added))
+            };
             let has_all_keys = source.copy(self.mib_per_s, write).await?;
             if has_all_keys {
                 writer.finish(&mut source.manifest, source.metadata.as_ref()).await?;

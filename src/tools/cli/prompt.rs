@@ -68,7 +68,8 @@ fn run_line(cluster: &str, line: &str) {
     };
     match Cli::try_parse_from(words) {
         Ok(Cli { connection, json, wide, command: Some(command) }) => {
-            execute(connection, Output::new(json).wide(wide), command);
+            // The command has printed its own error, and the prompt goes on.
+            _ = execute(connection, Output::new(json).wide(wide), command);
         }
         Ok(_) => {}
         // This also prints `--help`, which clap reports as an error.

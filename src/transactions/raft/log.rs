@@ -163,6 +163,7 @@ impl Log {
     }
 
     /// The last entry, if this replica has been the only voter since its checkpoint. Its whole log is committed then.
+    #[allow(clippy::result_large_err, reason = "openraft requires this error type")]
     async fn last_of_only_voter(self: &Arc<Log>) -> RaftResult<Option<LogId>> {
         let checkpoint: Option<Checkpoint> = self.storage.read(&self.storage.key(CHECKPOINT)).map_err(fatal)?;
         let checkpoint = checkpoint.unwrap_or_default();
@@ -188,6 +189,7 @@ impl Log {
     }
 
     /// The entries of `range` that exist, until they have `bytes_max`.
+    #[allow(clippy::result_large_err, reason = "openraft requires this error type")]
     async fn entries(self: &Arc<Log>, range: Range<u64>, bytes_max: usize) -> RaftResult<Vec<Entry>> {
         let is_in_memory = lock(&self.state).tail.front().is_some_and(|first| first.log_id.index <= range.start);
         let log = self.clone();

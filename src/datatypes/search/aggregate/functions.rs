@@ -177,7 +177,7 @@ fn time_format(cells: &[Cell]) -> Result<Bytes> {
 fn format_time(cells: &[Cell]) -> Result<Cell> {
     let Some(time) = timestamp(&cells[0])? else { return Ok(Cell::Null) };
     let config = strtime::Config::new().custom(strtime::PosixCustom::new());
-    let time = strtime::BrokenDownTime::from(&time.to_zoned(TimeZone::UTC));
+    let time = strtime::BrokenDownTime::from(&time.to_zoned_datetime(TimeZone::UTC));
     match time.to_string_with_config(&config, time_format(cells)?) {
         Ok(text) => Ok(Cell::Text(text.into())),
         Err(error) => invalid(format!("timefmt cannot use its format: {error}")),

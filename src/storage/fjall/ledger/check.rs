@@ -108,7 +108,8 @@ impl JournalCheck {
             return None;
         }
         let end = rest.get_u64();
-        let demands = rest.chunks_exact(ENTRY_BYTES).map(|mut stored| Demand {
+        let (entries, _) = rest.as_chunks::<ENTRY_BYTES>();
+        let demands = entries.iter().map(|entry| entry.as_slice()).map(|mut stored| Demand {
             keyspace: stored.get_u16(),
             manifest: stored.get_u64(),
             seqnos: stored.get_u64()..end,

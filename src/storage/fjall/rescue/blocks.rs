@@ -161,5 +161,5 @@ fn end_of(at: u64, header: &Header) -> u64 {
 
 pub(super) fn decompress(stored: &[u8], length: usize) -> Option<Vec<u8>> {
     let mut data = vec![0; length];
-    (lz4_flex::decompress_into(stored, &mut data).ok()? == length).then_some(data)
+    (lz4_flex::block::decompress_into(stored, &mut data).ok()? == length).then_some(data)
 }

@@ -166,7 +166,8 @@ impl Survey {
                     let is_compressed = rest.get_u8() != 0;
                     let keyspace = rest.get_u64_le();
                     let key_bytes = rest.get_u16_le();
-                    let length = Some(rest.get_u32_le()).filter(|_| is_compressed);
+                    let value_bytes = rest.get_u32_le();
+                    let length = is_compressed.then_some(value_bytes);
                     let stored_bytes = rest.get_u32_le();
                     let key = rest.copy_to_bytes(key_bytes.into());
                     let start = items.end - rest.len() as u64;

@@ -204,7 +204,8 @@ impl Server {
         // Every user may send `HELLO`, whose reply has the mode and the role.
         let hello = reply(self.query::<Vec<Value>>(cmd("HELLO").arg(2).take()))?.unwrap_or_default();
         let text = |value| redis::from_redis_value_ref::<String>(value).ok();
-        let fields = hello.chunks_exact(2).filter_map(|pair| Some((text(&pair[0])?, text(&pair[1])?)));
+        let (pairs, _) = hello.as_chunks();
+        let fields = pairs.iter().filter_map(|[name, value]| Some((text(name)?, text(value)?)));
         Ok(Info { fields: fields.collect(), has_keyspace: false, refusal: Some(refusal) })
     }
 

@@ -99,7 +99,7 @@ impl Phase<'_> {
     /// This client reaches all nodes, and must choose among them.
     pub(super) async fn use_native_api(&self) {
         let keys = [ORDINARY, TRANSACTIONAL].map(|database| (bucket(database), self.available_keys(database, "any").0));
-        for round in 0.. {
+        for round in 0..usize::MAX {
             for (bucket, key) in keys.iter().filter_map(|(bucket, keys)| Some((bucket, keys.get(round)?))) {
                 let request = async {
                     self.client.put(key, vec![b'x'; LARGE_BYTES]).bucket(bucket).await?;
@@ -144,7 +144,7 @@ impl Phase<'_> {
         }
         let publish = async {
             let mut redis = None;
-            for number in 0.. {
+            for number in 0..u32::MAX {
                 let line = format!("PUBLISH lasting {node}:{number}");
                 self.expect(&line, ask(&mut redis, node, ORDINARY, &line)).await;
                 sleep(2 * PAUSE).await;

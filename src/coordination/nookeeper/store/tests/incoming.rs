@@ -33,6 +33,7 @@ async fn follower(file: &SimulatedFile) -> (LogStore, Machine) {
 }
 
 /// Installs a snapshot as openraft may: the state machine runs only after the log purge.
+#[allow(clippy::result_large_err, reason = "openraft returns this error type")]
 async fn arrive(log: &mut LogStore, machine: &mut Machine, from_leader: Snapshot<Types>) -> Outcome<()> {
     machine.begin_receiving_snapshot().await?;
     log.purge(log_id(1, LAST)).await?;
