@@ -405,6 +405,25 @@ async fn a_flush_is_undone_without_its_neighbours_and_only_if_it_is_the_last() {
 }
 
 #[tokio::test]
+async fn a_flushall_is_undone_on_both_sides_of_a_large_ordinary_database() {
+    let nodes = Nodes::start_single_transactional().await;
+    cli(&nodes, "bucket set db1 transactions=false");
+    cli(&nodes, "bucket set db2 transactions=true");
+    let archiver = Archiver::start(&nodes, "").await;
+    let mut redis = nodes.connect(1).await;
+    redis.expect("SET precious 0; SELECT 2; SET precious 2; SELECT 1", "OK").await;
+    for batch in 0..25 {
+        redis.pipeline(&Vec::from_iter((0..1000).map(|number| format!("SET key-{batch}-{number} 1")))).await;
+    }
+    redis.expect("DBSIZE", "25000").await;
+    redis.expect("FLUSHALL", "OK").await;
+    assert_eq!(cli_json(&nodes, "restore shop --before-flush")["keys"], 2);
+    redis.expect("SELECT 0; GET precious", "0").await;
+    redis.expect("SELECT 2; GET precious", "2").await;
+    archiver.stop().await;
+}
+
+#[tokio::test]
 async fn an_archiver_notices_at_once_that_its_place_is_gone() {
     let nodes = Nodes::start_single_transactional().await;
     let archiver = Archiver::start(&nodes, "").await;

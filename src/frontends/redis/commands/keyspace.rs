@@ -191,7 +191,11 @@ fn flush(arguments: &mut Arguments, session: &Session, databases: std::ops::Rang
         if databases.clone().any(|database| all.is_unused(&bucket_of(database))) {
             all.sync_ring().await?;
         }
-        for bucket in databases.map(bucket_of).filter(|bucket| !all.is_unused(bucket)) {
+        let mut buckets = Vec::from_iter(databases.map(bucket_of).filter(|bucket| !all.is_unused(bucket)));
+        // `restore --before-flush` matches the flushes of transactional buckets by their times, so the slow deletion of
+        // an ordinary bucket must not run between them.
+        buckets.sort_by_cached_key(|bucket| !client.node().ring.load().buckets.is_transactional(bucket));
+        for bucket in buckets {
             client.bucket = bucket;
             let incomplete = |failure| CommandError::Coded(format!("TRYAGAIN some keys are left: {failure}").into());
             delete_all(&client).await.map_err(incomplete)?;
