@@ -5,7 +5,8 @@ const { Redis } = require('ioredis');
 const { RateLimiterRedis } = require('rate-limiter-flexible');
 const { createClient } = require('redis');
 const session = require('express-session');
-const { RedisStore } = require('connect-redis');
+// This package exports its name only to `import`, which ignores NODE_PATH.
+const { RedisStore } = require(`${process.env.NODE_PATH}/connect-redis/dist/connect-redis.js`);
 
 const [host, port] = process.argv.slice(2);
 
