@@ -277,6 +277,10 @@ async fn a_damaged_file_shortens_the_window_and_never_gives_another_state() {
         await_archived(&nodes).await;
     }
     archiver.stop().await;
+    // The archiver may have stopped before it deleted the previous head, whose loss is no damage.
+    for superseded in files(&nodes, "head").iter().rev().skip(1) {
+        fs::remove_file(superseded).unwrap();
+    }
     let read = |index: usize| outcome(&nodes, &format!("export --backup shop --at {}", times[index]));
     let has_value = |index: usize| read(index).1.contains(&format!("\"value\":\"{index}\""));
     assert!((0..3).all(has_value));
