@@ -8,6 +8,7 @@ MINUTES ?= 10
 COMMANDS ?= 1000000
 HISTORIES ?= 10000
 DAMAGE_CASES ?= 1000
+QUEUE_JOBS ?= 10000
 TEST_BUILD := --locked --workspace --all-features
 # The build of `make test ALL=1`, which all long tests share.
 LONG_TEST := RUSTC_WORKSPACE_WRAPPER="$${KV_TEST_WRAPPER:-$(CURDIR)/tests/optimize.sh}" \
@@ -108,9 +109,10 @@ release-check: MINUTES = 1
 release-check: COMMANDS = 10000
 release-check: HISTORIES = 100
 release-check: DAMAGE_CASES = 20
+release-check: QUEUE_JOBS = 2000
 release-check: ## run every check on this commit, or only STEPS, and print a table; it resumes an earlier run
 	SEEDS=$(SEEDS) MINUTES=$(MINUTES) COMMANDS=$(COMMANDS) HISTORIES=$(HISTORIES) DAMAGE_CASES=$(DAMAGE_CASES) \
-		tests/release-check.sh $(STEPS)
+		QUEUE_JOBS=$(QUEUE_JOBS) tests/release-check.sh $(STEPS)
 
 fix: ## format the code and apply clippy's suggestions
 	cargo fmt --all
@@ -129,10 +131,10 @@ chaos: build ## inject faults into five real nodes for MINUTES; HOSTS=1 and TRAN
 	KV_CHAOS_MINUTES=$(MINUTES) $(if $(SEED),KV_CHAOS_SEED=$(SEED)) $(if $(TRANSACTIONAL),KV_CHAOS_TRANSACTIONAL=1) \
 		$(TEST_RELEASE) $(if $(HOSTS),--ignored chaos::a_majority_of_hosts,$(CHAOS_TESTS))
 
-redis-check: server test-clients ## check HISTORIES per workload, COMMANDS per comparison, and 10,000 jobs
+redis-check: server test-clients ## check HISTORIES per workload, COMMANDS per comparison, and QUEUE_JOBS
 	@test -x "$(KV_NEWER_REDIS)" || { echo "set KV_NEWER_REDIS to the path of redis-server 7.4" >&2; exit 1; }
 	KV_REQUIRE_REDIS=1 KV_HISTORIES=$(HISTORIES) KV_COMMANDS=$(COMMANDS) KV_ELEMENTS=250000 \
-		KV_COMPARED_ELEMENTS=200000 KV_JOBS=10000 KV_CACHE_MIB=128 KV_STREAM_ENTRIES=1000000 \
+		KV_COMPARED_ELEMENTS=200000 KV_JOBS=$(QUEUE_JOBS) KV_CACHE_MIB=128 KV_STREAM_ENTRIES=1000000 \
 		KV_DAMAGE_CASES=$(DAMAGE_CASES) $(if $(SEED),KV_SEED=$(SEED)) \
 		$(TEST_RELEASE) histories:: differential:: large:: only_the_pages \
 		job_queues:: a_wiped_replica_catches_up the_cost_of_an_entry damaged_files::

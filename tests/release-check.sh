@@ -4,7 +4,7 @@
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 2
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-sizes=${SEEDS:?}-${MINUTES:?}-${COMMANDS:?}-${HISTORIES:?}-${DAMAGE_CASES:?}
+sizes=${SEEDS:?}-${MINUTES:?}-${COMMANDS:?}-${HISTORIES:?}-${DAMAGE_CASES:?}-${QUEUE_JOBS:?}
 results=$target/release-check/$(git rev-parse --short HEAD)-$sizes
 
 # Each step has a name, the programs that it needs, and the arguments of make. The steps that CI lacks come first,
@@ -95,8 +95,8 @@ done
 wait
 
 status=0
-printf '\nCommit %s, SEEDS=%s, MINUTES=%s, COMMANDS=%s, HISTORIES=%s, DAMAGE_CASES=%s\n' \
-    "$(git rev-parse --short HEAD)" "$SEEDS" "$MINUTES" "$COMMANDS" "$HISTORIES" "$DAMAGE_CASES"
+printf '\nCommit %s, SEEDS=%s, MINUTES=%s, COMMANDS=%s, HISTORIES=%s, DAMAGE_CASES=%s, QUEUE_JOBS=%s\n' \
+    "$(git rev-parse --short HEAD)" "$SEEDS" "$MINUTES" "$COMMANDS" "$HISTORIES" "$DAMAGE_CASES" "$QUEUE_JOBS"
 printf '%-20s SECONDS  RESULT\n' STEP
 for name in "${steps[@]%%:*}"; do
     printf '%-20s %s\n' "$name" "$(cat "$results/$name" 2>/dev/null || printf '%7s  not run' -)"

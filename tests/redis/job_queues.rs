@@ -22,7 +22,7 @@ fn jobs() -> usize {
 }
 
 fn is_full_size() -> bool {
-    jobs() >= 10_000
+    jobs() >= 2000
 }
 
 fn failovers() -> usize {

@@ -34,7 +34,7 @@
 //! | `KV_COMMANDS` | commands per differential test |
 //! | `KV_ELEMENTS` | elements per collection in [`large`] and [`slow_links`] |
 //! | `KV_COMPARED_ELEMENTS` | a second size, besides 10,000, at which every collection command is compared |
-//! | `KV_JOBS` | jobs per queue test; from 10,000, [`job_queues`] kills five leaders and limits failover times |
+//! | `KV_JOBS` | jobs per queue test; from 2,000, [`job_queues`] kills five leaders and limits failover times |
 //! | `KV_CACHE_MIB` | cache size in [`transactional_faults`], which writes ten times as much |
 //! | `KV_LIMIT_MIB` | `max_bytes` in [`eviction`], which writes 20 times as much; from 100, disk use must level off |
 //! | `KV_STREAM_ENTRIES` | entries of the long stream in [`streams`]; from 1,000,000, its cost is limited |
