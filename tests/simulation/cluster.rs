@@ -152,8 +152,11 @@ impl Plan {
         if self.has_databases {
             settings.buckets.insert("default".into(), databases::bucket());
         }
-        let has_clock_drift = self.transactions.is_some_and(|transactions| transactions.has_clock_drift);
-        Options { settings, has_clock_drift, is_supervised: self.exploration.is_some() }
+        Options { settings, has_clock_drift: self.has_clock_drift(), is_supervised: self.exploration.is_some() }
+    }
+
+    pub fn has_clock_drift(&self) -> bool {
+        self.transactions.is_some_and(|transactions| transactions.has_clock_drift)
     }
 }
 

@@ -76,9 +76,10 @@ pub struct AppliedBatch {
 }
 
 impl Recorder {
-    pub fn new(lww_bucket: &'static str, clock_skew_max: Micros, grace: Micros) -> Arc<Recorder> {
+    pub fn new(lww_bucket: &'static str, clock_skew_max: Micros, has_drift: bool, grace: Micros) -> Arc<Recorder> {
         let mut history = History::default();
         (history.clock_skew_max, history.grace) = (clock_skew_max, grace);
+        history.has_clock_drift = has_drift;
         history.declare_lww(lww_bucket);
         Arc::new(Recorder { state: Mutex::new(State { history, ..State::default() }) })
     }

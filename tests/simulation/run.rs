@@ -143,7 +143,8 @@ pub fn run(plan: Plan) -> Report {
     let tls = papers.as_deref().map(Papers::for_nodes);
     let jump_ms = if plan.temper.faults.contains(&Kind::ClockJump) { CLOCK_JUMP_MS } else { 0 };
     let skew_max_ms = (2 * plan.skew_max_ms + jump_ms) as u64;
-    let recorder = Recorder::new(LWW, skew_max_ms * 1000, plan.grace_ms.unwrap_or_default() * 1000);
+    let grace_us = plan.grace_ms.unwrap_or_default() * 1000;
+    let recorder = Recorder::new(LWW, skew_max_ms * 1000, plan.has_clock_drift(), grace_us);
     let mut sim = kv_simulated_net::builder()
         .rng_seed(plan.seed)
         .epoch(UNIX_EPOCH + EPOCH)
@@ -242,7 +243,7 @@ pub fn run(plan: Plan) -> Report {
     let machines = cluster.nodes.iter().map(|node| node.machine.clone()).collect();
     sim.client("judge", judging(stage.clone(), machines));
 
-    let copied = plan.copy.then(|| Recorder::new(LWW, 0, 0));
+    let copied = plan.copy.then(|| Recorder::new(LWW, 0, false, 0));
     let (seed, temper, part) = (plan.seed, plan.temper.clone(), plan.part.clone());
     // Most Redis clients keep their network, so that they observe both sides of a partition.
     let exposed = if plan.has_redis_workload() { &clients[..1] } else { &clients[..] };

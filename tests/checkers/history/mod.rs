@@ -341,6 +341,8 @@ pub struct History {
     lww_buckets: BTreeSet<Bytes>,
     /// The maximum difference between two nodes' clocks.
     pub clock_skew_max: Micros,
+    /// Whether monotonic clocks run up to [`transactions::CLOCK_DRIFT_MAX`] faster or slower than wall clocks.
+    pub has_clock_drift: bool,
     /// The minimum time for which tombstones are kept.
     pub grace: Micros,
     /// Whether the history has only client events and no store traces, as with real processes.

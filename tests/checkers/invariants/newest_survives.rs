@@ -2,14 +2,17 @@
 //! one value, and no acknowledged write is surely newer than that value.
 //!
 //! A write is surely newer if it surely covered the survivor (its timestamp exceeds all that its context covers), or if
-//! it started after the survivor was acknowledged. In an `lww` bucket, that gap must exceed the maximum clock skew. If
-//! the read returns nothing, the survivor must be a delete.
+//! it started after the survivor was acknowledged. In an `lww` bucket, or if the two writes may have had disjoint
+//! quorums, that gap must exceed the maximum clock skew. If the read returns nothing, the survivor must be a delete.
+
+use std::collections::BTreeSet;
 
 use kv_core::key::Key;
 
 use super::Finding;
 use super::timeline::{Operation, Timeline};
-use crate::history::{Covering, Micros};
+use crate::history::transactions::CLOCK_DRIFT_MAX;
+use crate::history::{Covering, History, Micros};
 
 /// Checks every final read of such a key against every acknowledged write.
 pub fn check(timeline: &Timeline) -> Vec<Finding> {
@@ -48,7 +51,8 @@ fn is_plain(timeline: &Timeline, key: &Key) -> bool {
 
 fn surely_newer(timeline: &Timeline, newer: &Operation, older: &Operation) -> bool {
     let at = |place: usize| -> Micros { timeline.history.events()[place].at };
-    let skew = if timeline.history.is_lww(newer.key) { timeline.history.clock_skew_max } else { 0 };
+    let follows_clocks = timeline.history.is_lww(newer.key) || may_have_disjoint_quorums(timeline, [newer, older]);
+    let skew = if follows_clocks { timestamp_skew_max(timeline.history, at(newer.invoked)) } else { 0 };
     let began_later =
         older.acknowledged().is_some_and(|answered| at(newer.invoked) > at(answered).saturating_add(skew));
     let covered = match (newer.write(), older.write()) {
@@ -56,6 +60,24 @@ fn surely_newer(timeline: &Timeline, newer: &Operation, older: &Operation) -> bo
         _ => false,
     };
     newer.id != older.id && (began_later || covered)
+}
+
+/// A node's timestamps advance with its monotonic clock, so a fast one takes them ever further ahead of the wall clock.
+fn timestamp_skew_max(history: &History, now: Micros) -> Micros {
+    let drift = if history.has_clock_drift { now as f64 * CLOCK_DRIFT_MAX } else { 0.0 };
+    history.clock_skew_max + drift as Micros
+}
+
+/// Whether the stores that had a write before its acknowledgement are enough for two separate quorums. With majorities,
+/// that takes a fallback or a ring change.
+fn may_have_disjoint_quorums(timeline: &Timeline, writes: [&Operation; 2]) -> bool {
+    let mut holders = BTreeSet::new();
+    for operation in writes {
+        let Some((write, acknowledged)) = operation.write().zip(operation.acknowledged()) else { return false };
+        let before = timeline.durable(write).iter().filter(|trace| trace.place < acknowledged);
+        holders.extend(before.map(|trace| trace.store));
+    }
+    holders.len() >= writes.iter().map(|operation| usize::from(operation.quorums.w)).sum()
 }
 
 #[cfg(test)]
@@ -108,6 +130,25 @@ mod tests {
             sketch.settle();
             sketch.get(values);
             assert_eq!(sketch.findings(NAME).len(), findings, "{values:?}");
+        }
+    }
+
+    #[test]
+    fn clocks_order_plain_writes_only_if_their_quorums_may_be_disjoint() {
+        for (first_holders, skew, findings) in [([1, 2], 100, 1), ([1, 4], 100, 0), ([1, 4], 0, 1)] {
+            let mut sketch = Sketch::new();
+            sketch.history.clock_skew_max = skew;
+            for (write, dot, holders) in [(1, "a:1", first_holders), (2, "b:1", [2, 3])] {
+                let put = sketch.begin_put(write, WhatIsHeld);
+                sketch.minted(holders[0], dot, write);
+                for holder in holders {
+                    sketch.durable(holder, dot);
+                }
+                sketch.written(put);
+            }
+            sketch.settle();
+            sketch.get(&[1]);
+            assert_eq!(sketch.findings(NAME).len(), findings, "{first_holders:?} with a skew of {skew}");
         }
     }
 
