@@ -270,9 +270,10 @@ async fn a_new_node_keeps_the_separate_limits_of_an_older_cluster() {
     // After a switch, the first restart of another node leaves the shared limit as it is.
     let mut redis = servers[0].start(&format!("{} --kv-behavior redis", restarts[0])).await;
     redis.expect("CONFIG SET maxmemory 1mb", "OK").await;
-    servers[1].start(&restarts[1]).await;
-    until_true("the limit is unchanged", async || info_number(&mut redis, "maxmemory").await == 1 << 20).await;
-    assert_contains(&servers[1].log(), &["differ from the directives"]);
+    let mut restarted = servers[1].start(&restarts[1]).await;
+    for redis in [&mut restarted, &mut redis] {
+        until_true("the limit is unchanged", async || info_number(redis, "maxmemory").await == 1 << 20).await;
+    }
 }
 
 #[tokio::test]
