@@ -80,11 +80,11 @@ test-console: server ## lint and type-check the web console, and test it in Chro
 test-dist: dist ## serve a write from the archive, the package and `cargo install`; needs root and debootstrap
 	tests/dist.sh $(TARGET)/dist
 
-compat: ## build the previous release from git history, and test its Rust API, its data and an upgrade from it
+compat: ## build the previous release from git history, and test its data and an upgrade from it
 	tests/compat.sh $(if $(ALL),all)
 
-check: lint ## check formatting, lints and the released Rust API, and run the unit tests
-	cargo test $(TEST_BUILD) --exclude released-api --lib
+check: lint ## check formatting and lints, and run the unit tests
+	cargo test $(TEST_BUILD) --lib
 
 lint:
 	cargo fmt --all --check

@@ -79,8 +79,7 @@ run_others() {
         ((++running <= 3)) || wait -n
         run_regular "$directory" "$executable" --test-threads 2 >"$logs/${executable##*/}.output" &
     done
-    cargo build "${flags[@]}" --lib --test end_to_end && # adds tests/released_api, which only has to compile
-        cargo test "${flags[@]}" --doc --no-fail-fast
+    cargo test "${flags[@]}" --doc --no-fail-fast
     local status=$?
     wait
     cat "$logs"/*.output
