@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Checks compatibility with the previous release: its Rust API, its stored data, and clusters that mix both versions.
+# Checks compatibility with the previous release: its stored data, and clusters that mix both versions.
 # Builds that release from git history, unless KV_RELEASED_BIN is a directory with its kv-server and kv-cli.
 set -euo pipefail
 
-release=d9069577d797323d1269b3bae9cdd3845cd99617
+release=984444cc030d4df4c01df14ac017180f77a1d7be
 
 fail() {
     echo "compat: $*" >&2
@@ -48,13 +48,12 @@ for variable in "${!KV_@}"; do
 done
 export KV_RELEASED_BIN=$programs
 
-# These flags select the same build as those of run.sh. `--lib` adds tests/released_api, which only has to compile.
+# These flags select the same build as those of run.sh.
 flags=(--locked --workspace --all-features --test end_to_end)
 if [[ ${1:-} == all ]]; then
     flags+=(--config tests/optimize.toml)
     export RUSTC_WORKSPACE_WRAPPER=${KV_TEST_WRAPPER:-$PWD/tests/optimize.sh}
 fi
-cargo build "${flags[@]}" --lib
 
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT

@@ -7,7 +7,7 @@ use super::access::Login;
 
 /// The oldest and newest protocol versions supported for clients. Nodes need [`super::release::PEER_VERSION_MIN`].
 /// `docs/reference/protocol.md` lists what each adds.
-pub const VERSIONS: (u16, u16) = (1, VERSION_9);
+pub const VERSIONS: (u16, u16) = (1, VERSION_10);
 
 /// The first version that has [`super::access`] and [`Refusal::Unproven`].
 pub const VERSION_OF_USERS: u16 = 3;
@@ -32,6 +32,9 @@ pub const VERSION_8: u16 = 8;
 
 /// The version of release 0.1.7.
 pub const VERSION_9: u16 = 9;
+
+/// The version of release 0.1.8.
+pub const VERSION_10: u16 = 10;
 
 /// Starts every [`Hello`], to distinguish another protocol from an unsupported version.
 pub const MAGIC: &str = "kv";

@@ -17,7 +17,7 @@ use kv_core::transfer::log_search::{LogPage, LogQuery};
 use kv_core::version::{Context, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::handshake::{VERSION_6, VERSION_7, VERSION_8, VERSION_9};
+use super::handshake::{VERSION_6, VERSION_7, VERSION_8, VERSION_9, VERSION_10};
 pub use crate::compat::{PeerMessage, PeerReply};
 use crate::publication::{MessageBatch, Publication};
 use crate::report::StatsReport;
@@ -104,6 +104,8 @@ pub enum PeerRequest {
     EnableVersion9,
     /// Answered by `ElectionReport`. Without an answer, status assumes that the receiver can be elected.
     ElectionReport,
+    /// Like `EnableVersion9`, for version 10.
+    EnableVersion10,
 }
 
 /// The requests of anti-entropy and transfers that [`crate::exchange`] lacks.
@@ -317,6 +319,7 @@ impl PeerRequest {
             | PeerRequest::Echo(_)
             | PeerRequest::RelayMessages { .. } => VERSION_8,
             PeerRequest::EnableVersion9 | PeerRequest::ElectionReport => VERSION_9,
+            PeerRequest::EnableVersion10 => VERSION_10,
             PeerRequest::EnableCollections
             | PeerRequest::EnableStreams
             | PeerRequest::EnableVersion6
@@ -350,6 +353,7 @@ impl PeerRequest {
             | PeerRequest::EnableVersion7
             | PeerRequest::EnableVersion8
             | PeerRequest::EnableVersion9
+            | PeerRequest::EnableVersion10
             | PeerRequest::ElectionReport
             | PeerRequest::StoreReport { .. }
             | PeerRequest::Workload

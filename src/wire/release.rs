@@ -3,7 +3,7 @@
 //! A rolling upgrade starts from the previous release only. Clients of every release are served.
 
 /// The oldest protocol version on a connection between nodes: the newest version of the previous release.
-pub const PEER_VERSION_MIN: u16 = 8;
+pub const PEER_VERSION_MIN: u16 = 9;
 
 /// The version that the programs of the releases before 0.1.3 report.
 const REPORTED: &str = "0.1.0";
@@ -25,6 +25,7 @@ impl Release {
             6 => ("0.1.4", "21b2148"),
             7 => ("0.1.5", "e8fb0f8"),
             8 => ("0.1.6", "d906957"),
+            9 => ("0.1.7", "984444c"),
             _ => return None,
         };
         Some(Release { number, commit })
@@ -49,7 +50,7 @@ pub fn correct_version(version: &mut String, protocol: u16) {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "a node of release {number}, commit {commit}, cannot share a cluster with release {}: upgrade every older node \
-     to release 0.1.6, commit d906957, first",
+     to release 0.1.7, commit 984444c, first",
     env!("CARGO_PKG_VERSION")
 )]
 pub struct PeerTooOld {
@@ -71,9 +72,10 @@ mod tests {
 
     #[test]
     fn only_nodes_since_the_previous_release_are_accepted() {
-        let refused = [1, 3, 4, 5, 6, 7, 8, 9].map(|protocol| check_peer(protocol).err().map(|error| error.commit));
-        assert_eq!(refused[..6], ["0f377e1", "3d486cb", "88a9931", "3c1a86e", "21b2148", "e8fb0f8"].map(Some));
-        assert_eq!(refused[6..], [None, None]);
+        let refused = [1, 3, 4, 5, 6, 7, 8, 9, 10].map(|protocol| check_peer(protocol).err().map(|error| error.commit));
+        let commits = ["0f377e1", "3d486cb", "88a9931", "3c1a86e", "21b2148", "e8fb0f8", "d906957"];
+        assert_eq!(refused[..7], commits.map(Some));
+        assert_eq!(refused[7..], [None, None]);
     }
 
     #[test]

@@ -201,7 +201,7 @@ async fn a_node_of_the_previous_release_shares_collections_and_shows_its_version
     }
     let status: serde_json::Value = serde_json::from_str(&nodes.prints(&["status", "--json"])).unwrap();
     let versions = [0, 2].map(|index| status["nodes"][index]["status"]["version"].as_str().unwrap());
-    assert_eq!(versions, [env!("CARGO_PKG_VERSION"), "0.1.6"]);
+    assert_eq!(versions, [env!("CARGO_PKG_VERSION"), "0.1.7"]);
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ use kv_test_support::wait::{SOON, until, until_true};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
-const REMEDY: &str = "upgrade every older node to release 0.1.6, commit d906957, first";
+const REMEDY: &str = "upgrade every older node to release 0.1.7, commit 984444c, first";
 const START: Start = Start { store: StoreId(7), number: 1, nonce: 1 };
 
 fn keeper(cluster: Option<ClusterId>, node: Option<NodeId>) -> Keeper {
@@ -42,12 +42,12 @@ async fn until_logged(cluster: &Cluster, id: u32, text: &str) {
 async fn an_old_caller_is_refused_as_a_node_and_served_as_a_client() {
     let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
     let call = async |newest, role| greet(cluster.address(1), &Hello { newest, ..Hello::new(None, role) }).await.0;
-    for newest in 1..=7 {
+    for newest in 1..=8 {
         for role in node_roles() {
             match (newest, call(newest, role).await) {
                 // Versions 1 and 2 cannot decode `Unproven`.
                 (1 | 2, Welcome::Refused(Refusal::Starting { reason }))
-                | (3..=7, Welcome::Refused(Refusal::Unproven { reason })) => {
+                | (3..=8, Welcome::Refused(Refusal::Unproven { reason })) => {
                     assert!(reason.contains(REMEDY), "{reason}")
                 }
                 other => panic!("{other:?}"),
@@ -56,8 +56,8 @@ async fn an_old_caller_is_refused_as_a_node_and_served_as_a_client() {
         let welcome = call(newest, hello().role).await;
         assert!(matches!(welcome, Welcome::Accepted { version, .. } if version == newest), "{welcome:?}");
     }
-    let welcome = call(8, Role::Keeper(keeper(None, None))).await;
-    assert!(matches!(welcome, Welcome::Keeper { version: 8, .. }), "{welcome:?}");
+    let welcome = call(9, Role::Keeper(keeper(None, None))).await;
+    assert!(matches!(welcome, Welcome::Keeper { version: 9, .. }), "{welcome:?}");
 
     until_logged(&cluster, 1, "refused node 2").await;
     until_logged(&cluster, 1, "refused a new node").await;

@@ -15,7 +15,7 @@ test("a node of the previous release is shown with its figures and its version",
   t.after(() => browser.close());
   await until("node 3 has a request rate", async () => (await rows(page, "Nodes"))[2][6] === "0");
   const [name, state, ...rest] = (await rows(page, "Nodes"))[2];
-  assert.deepEqual([name, state, rest.at(-1)], ["Node 3", "up", "0.1.6"]);
+  assert.deepEqual([name, state, rest.at(-1)], ["Node 3", "up", "0.1.7"]);
   assert.equal((await (await fetch(nodes.url("/stats"))).json()).links_lost, 0);
 
   // Some of these hashes are only on node 3.

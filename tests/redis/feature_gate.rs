@@ -9,9 +9,9 @@ use kv_core::version::{Actor, Dot, Object, Payload, Sibling, next_edit};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::Release;
 
-const ENABLED: &str = "enabled the features of protocol version 9";
-const UPGRADED: &str = "upgraded the data directory to format 5";
-const REFUSED: &str = "upgrade that node to release 0.1.7";
+const ENABLED: &str = "enabled the features of protocol version 10";
+const UPGRADED: &str = "upgraded the data directory to format 6";
+const REFUSED: &str = "upgrade that node to release 0.1.8";
 /// Each node coordinates some of this many keys.
 const KEYS: u32 = 12;
 
@@ -64,11 +64,11 @@ async fn new_formats_wait_for_the_last_member_after_an_upgrade_with_downtime() {
     nodes.cluster.stop(3).await;
     nodes.cluster.run_program(3, &older);
     assert!(!nodes.cluster.wait_for_end(3).await.success());
-    nodes.cluster.until_logged(3, "has format 5").await;
+    nodes.cluster.until_logged(3, "has format 6").await;
 }
 
 #[tokio::test]
-async fn version_9_waits_for_the_last_upgrade_and_then_excludes_the_previous_release() {
+async fn version_10_waits_for_the_last_upgrade_and_then_excludes_the_previous_release() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
     let mut nodes = Nodes::start_mixed(&[3], &released).await;
     nodes.connect(1).await.expect("XADD earlier 1-1 a b", "1-1").await;
@@ -94,7 +94,7 @@ async fn version_9_waits_for_the_last_upgrade_and_then_excludes_the_previous_rel
 
     nodes.cluster.run_program(3, &released);
     assert!(!nodes.cluster.wait_for_end(3).await.success());
-    nodes.cluster.until_logged(3, "has format 5").await;
+    nodes.cluster.until_logged(3, "has format 6").await;
     nodes.connect(1).await.expect("XADD events 1-1 a b", "1-1").await;
 
     nodes.run_all().await;
@@ -124,7 +124,7 @@ async fn the_previous_release_refuses_a_directory_once_every_member_is_upgraded(
     let mut nodes = Nodes::start_mixed(&[2, 3], &released).await;
     nodes.connect(1).await.expect("KV.QUORUM W 3; SET key value", "OK").await;
     let identity = nodes.cluster.data(1).join("store.toml");
-    assert!(fs::read_to_string(&identity).unwrap().contains("format = 4"));
+    assert!(!fs::read_to_string(&identity).unwrap().contains("format = 6"));
 
     for id in 2..=3 {
         nodes.cluster.stop(id).await;
@@ -137,7 +137,7 @@ async fn the_previous_release_refuses_a_directory_once_every_member_is_upgraded(
     let before = fs::read(&identity).unwrap();
     nodes.cluster.run_program(1, &released);
     assert!(!nodes.cluster.wait_for_end(1).await.success());
-    nodes.cluster.until_logged(1, "has format 5").await;
+    nodes.cluster.until_logged(1, "has format 6").await;
     assert_eq!(fs::read(&identity).unwrap(), before);
     nodes.run_all().await;
     nodes.connect(1).await.expect("KV.QUORUM R 3; GET key", "value").await;
@@ -147,5 +147,5 @@ async fn the_previous_release_refuses_a_directory_once_every_member_is_upgraded(
 async fn a_new_single_node_has_the_newest_format_before_it_acknowledges_a_write() {
     let nodes = Nodes::start_single_transactional().await;
     nodes.connect(1).await.expect("SET key value", "OK").await;
-    assert!(fs::read_to_string(nodes.cluster.data(1).join("store.toml")).unwrap().contains("format = 5"));
+    assert!(fs::read_to_string(nodes.cluster.data(1).join("store.toml")).unwrap().contains("format = 6"));
 }

@@ -49,6 +49,7 @@ impl PeerServer {
             PeerRequest::EnableVersion7 => _ = redis.gate.enable(Feature::Version7),
             PeerRequest::EnableVersion8 => _ = redis.gate.enable(Feature::Version8),
             PeerRequest::EnableVersion9 => _ = redis.gate.enable(Feature::Version9),
+            PeerRequest::EnableVersion10 => _ = redis.gate.enable(Feature::Version10),
             PeerRequest::Group(message) => {
                 let responder = Responder::new(id, self.outbox.clone());
                 if let Ok(groups) = redis.groups.get() {

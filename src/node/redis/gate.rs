@@ -14,7 +14,9 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use kv_storage::{Batch, Engine, Space, StorageError};
-use kv_wire::handshake::{VERSION_6, VERSION_7, VERSION_8, VERSION_9, VERSION_OF_COLLECTIONS, VERSION_OF_STREAMS};
+use kv_wire::handshake::{
+    VERSION_6, VERSION_7, VERSION_8, VERSION_9, VERSION_10, VERSION_OF_COLLECTIONS, VERSION_OF_STREAMS,
+};
 use kv_wire::peer::PeerRequest;
 use tokio::sync::watch;
 
@@ -40,16 +42,19 @@ pub enum Feature {
     Version8 = VERSION_8,
     /// Those that release 0.1.7 adds.
     Version9 = VERSION_9,
+    /// Those that release 0.1.8 adds.
+    Version10 = VERSION_10,
 }
 
 impl Feature {
-    const ALL: [Feature; 6] = [
+    const ALL: [Feature; 7] = [
         Feature::Collections,
         Feature::Streams,
         Feature::Version6,
         Feature::Version7,
         Feature::Version8,
         Feature::Version9,
+        Feature::Version10,
     ];
 
     /// The newest feature of a protocol version.
@@ -65,6 +70,7 @@ impl Feature {
             Feature::Version7 => PeerRequest::EnableVersion7,
             Feature::Version8 => PeerRequest::EnableVersion8,
             Feature::Version9 => PeerRequest::EnableVersion9,
+            Feature::Version10 => PeerRequest::EnableVersion10,
         }
     }
 
@@ -75,6 +81,7 @@ impl Feature {
             // Releases 0.1.5 and 0.1.6 added records without a new format, and refuse any later one.
             Feature::Version6 | Feature::Version7 | Feature::Version8 => 4,
             Feature::Version9 => 5,
+            Feature::Version10 => 6,
         }
     }
 
@@ -87,6 +94,7 @@ impl Feature {
             Feature::Version7 => b"version-7-enabled",
             Feature::Version8 => b"version-8-enabled",
             Feature::Version9 => b"version-9-enabled",
+            Feature::Version10 => b"version-10-enabled",
         }
     }
 
