@@ -29,7 +29,6 @@ x-environment: &environment
   KV_HTTP: "0.0.0.0:8098"
   KV_RESP: "0.0.0.0:6380"
   KV_DATA_DIR: /var/lib/kv/data
-  KV_SET: transactional_databases = true
   # For `docker compose exec kv1 kv-cli status`.
   KV_TLS: /etc/kv/admin.pem
 

@@ -111,7 +111,6 @@ spec:
             - name: KV_SET
               value: |
                 arbiters = 2
-                transactional_databases = true
           ports:
             - {name: native, containerPort: 8000}
             - {name: http, containerPort: 8098}

@@ -26,8 +26,7 @@ fn load(file: &str) -> Config {
 fn the_local_cluster_is_the_default_one() {
     let mut folders = Vec::new();
     let coordination = CoordinationConfig { bootstrap: true, ..CoordinationConfig::default() };
-    let mut default = ClusterConfig { coordination, ..ClusterConfig::default() };
-    default.buckets.insert("db1".into(), default.bucket(b"db1").with_transactions(true));
+    let default = ClusterConfig { coordination, ..ClusterConfig::default() };
     for (id, file) in [(1, "node1.toml"), (2, "node2.toml"), (3, "node3.toml")] {
         let Config { cluster, node } = load(file);
         assert_eq!(cluster, default);

@@ -36,7 +36,7 @@ password:
   secretName: ""
   key: password
 
-# Whether a new cluster makes every Redis database transactional. A later change has no effect.
+# With false, the Redis databases of a new cluster are ordinary buckets, which are atomic only for each key.
 transactionalDatabases: true
 
 # Any other keys of config/reference.toml, such as {storage.sync: interval}. At most three nodes create the

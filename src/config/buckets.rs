@@ -1,9 +1,7 @@
 //! The `[buckets.NAME]` tables. Other buckets inherit from `default` what they do not set.
 
-use std::collections::BTreeSet;
-
 use kv_core::bucket::{BadSettings, BucketMap, BucketSettings, PROPERTIES, PropertyChanges};
-use kv_core::database::bucket_of;
+use kv_core::database::DatabaseZero;
 use kv_core::key::DEFAULT_BUCKET;
 use toml::de::DeValue;
 
@@ -13,29 +11,45 @@ use super::problem::Problems;
 use super::source::Source;
 use super::table::Table;
 
-/// The first `transactional_databases` Redis databases are transactional, unless their own table says otherwise.
-pub(super) fn read(buckets: &mut BucketMap, transactional_databases: u32, table: &mut Table) {
-    let databases = BTreeSet::from_iter((0..transactional_databases).map(bucket_of));
-    let mut inherited = BucketSettings::default();
-    let mut others = &databases | &table.keys_left().into_iter().collect();
-    others.remove(DEFAULT_BUCKET);
-    for name in [DEFAULT_BUCKET.to_owned()].into_iter().chain(others) {
-        let mut changes = PropertyChanges::default();
-        table.section(&name, |table| {
-            for property in PROPERTIES {
-                table.value(property.name, &mut (), property.expected, |value| {
-                    changes.add(property.name, &text_of(value)?).ok()
-                });
-            }
-        });
-        let transactions = changes.transactions().unwrap_or(databases.contains(&name));
-        let initial = BucketSettings { read_lease: databases.contains(&name), ..inherited.clone() };
-        let settings = changes.apply(initial.with_transactions(transactions), transactions);
-        if name == DEFAULT_BUCKET {
-            inherited = settings.inherited();
+/// `transactional_databases` is the value of that key, if the cluster file has it.
+pub(super) fn read(buckets: &mut BucketMap, transactional_databases: Option<bool>, table: &mut Table) {
+    let default = default_bucket(&read_changes(DEFAULT_BUCKET, table), transactional_databases);
+    for name in table.keys_left() {
+        let mut changes = read_changes(&name, table);
+        if default.database_zero.database_of(name.as_bytes()).is_some() {
+            changes = changes.for_database();
         }
-        buckets.insert(name, settings);
+        let transactions = changes.transactions().unwrap_or(default.creates_on_demand(name.as_bytes()));
+        buckets.insert(name, changes.apply(default.inherited().with_transactions(transactions), transactions));
     }
+    buckets.insert(DEFAULT_BUCKET.into(), default);
+}
+
+fn read_changes(name: &str, table: &mut Table) -> PropertyChanges {
+    let mut changes = PropertyChanges::default();
+    table.section(name, |table| {
+        for property in PROPERTIES {
+            table.value(property.name, &mut (), property.expected, |value| {
+                changes.add(property.name, &text_of(value)?).ok()
+            });
+        }
+    });
+    changes
+}
+
+/// The bucket `default`, which also has the properties of all Redis databases.
+fn default_bucket(changes: &PropertyChanges, transactional_databases: Option<bool>) -> BucketSettings {
+    let changes = changes.for_database();
+    let mut initial = BucketSettings::of_new_cluster();
+    // A configuration that gives `default` a kind was written for the clients of database 0 too.
+    if changes.transactions().or(transactional_databases).is_some() {
+        initial.database_zero = DatabaseZero::Default;
+    }
+    if !transactional_databases.unwrap_or(!changes.values().excludes_transactions()) {
+        initial.databases_on_demand = 0;
+    }
+    initial.resp_strict = transactional_databases != Some(false);
+    changes.apply(initial, changes.transactions().or(transactional_databases).unwrap_or(false))
 }
 
 fn text_of(value: &DeValue) -> Option<String> {

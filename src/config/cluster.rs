@@ -17,8 +17,6 @@ use super::problem::Problems;
 use super::source::Source;
 use super::table::Table;
 
-/// Each is a Raft group, which runs even while it is empty.
-pub const TRANSACTIONAL_DATABASES_MAX: u32 = 256;
 pub(super) const WEIGHT_MAX: i64 = 10_000;
 pub(super) const ZONE_DEFAULT: &str = "default";
 pub(super) const WEIGHT_DEFAULT: u32 = 100;
@@ -92,20 +90,15 @@ impl ClusterConfig {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// `databases` is the node's `resp.databases`.
-    pub(super) fn read(&mut self, buckets: &mut BucketMap, databases: u32, table: &mut Table) {
+    pub(super) fn read(&mut self, buckets: &mut BucketMap, table: &mut Table) {
         table.text("name", &mut self.name);
         table.require("name", "a cluster name, identical on every node");
         table.number("partitions", &mut self.partitions, 1..=PARTITIONS_MAX.into(), "a power of two");
         table.number("replication", &mut self.replication, 1..=255, "a number of replicas");
         self.nodes.clear();
         table.sections("nodes", |_, entry| self.nodes.push(read_node(entry)));
-        let mut transactional = 0;
-        let expected = format!("false, or true if resp.databases is at most {TRANSACTIONAL_DATABASES_MAX}");
-        table.value("transactional_databases", &mut transactional, &expected, |value| {
-            let count = if value.as_bool()? { databases } else { 0 };
-            (count <= TRANSACTIONAL_DATABASES_MAX).then_some(count)
-        });
+        let mut transactional = None;
+        table.value("transactional_databases", &mut transactional, "true or false", |value| value.as_bool().map(Some));
         table.section("buckets", |table| buckets::read(buckets, transactional, table));
         self.buckets = encode_buckets(buckets);
         table.section("coordination", |table| self.coordination.read(table));

@@ -3,8 +3,10 @@
 
 use std::path::Path;
 
-use kv_core::bucket::BucketMap;
+use kv_core::bucket::{BucketKind, BucketMap};
+use kv_core::database::DatabaseZero;
 use kv_core::id::NodeId;
+use kv_core::key::DEFAULT_BUCKET;
 
 use super::{ClusterConfig, Config, ConfigError, Loader, Overrides, Settings, StartMode};
 
@@ -12,7 +14,9 @@ use super::{ClusterConfig, Config, ConfigError, Loader, Overrides, Settings, Sta
 impl From<Config> for Settings {
     fn from(config: Config) -> Settings {
         let defaults = Settings::default();
-        Settings { buckets: defaults.buckets_of(&config.cluster), config, ..defaults }
+        let mut settings = Settings { buckets: defaults.buckets_of(&config.cluster), config, ..defaults };
+        settings.follow_kind_of_default(BucketKind::Ordinary);
+        settings
     }
 }
 
@@ -21,10 +25,23 @@ impl Settings {
     pub fn configure(&mut self, change: impl FnOnce(&mut Config)) {
         let cache_bytes = self.config.node.storage.cache_bytes;
         let value_bytes_max = self.config.node.limits.object.value_bytes_max;
+        let kind = self.config.cluster.bucket(DEFAULT_BUCKET.as_bytes()).decode().kind();
         change(&mut self.config);
         self.is_value_limit_auto &= self.config.node.limits.object.value_bytes_max == value_bytes_max;
         self.memory.sizes_cache &= self.config.node.storage.cache_bytes == cache_bytes;
         self.buckets = self.buckets_of(&self.config.cluster);
+        self.follow_kind_of_default(kind);
+    }
+
+    /// Has the same effect on the Redis databases as a kind in the table `[buckets.default]`.
+    fn follow_kind_of_default(&mut self, before: BucketKind) {
+        let Some(default) = self.buckets.get_mut(DEFAULT_BUCKET).filter(|default| default.kind() != before) else {
+            return;
+        };
+        default.database_zero = DatabaseZero::Default;
+        if default.excludes_transactions() {
+            default.databases_on_demand = 0;
+        }
     }
 
     /// The buckets of `cluster`, with the properties that it cannot hold.

@@ -50,7 +50,7 @@ mod timing;
 mod transfer;
 
 pub use anti_entropy::AntiEntropyConfig;
-pub use cluster::{ClusterConfig, NodeEntry, TRANSACTIONAL_DATABASES_MAX};
+pub use cluster::{ClusterConfig, NodeEntry};
 pub use complaint::{Complaint, KeyHint};
 pub use coordination::{CoordinationConfig, CoordinationKind};
 pub use duration::parse as parse_duration;

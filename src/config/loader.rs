@@ -242,10 +242,8 @@ impl Draft {
                 return false;
             }
         };
-        let databases = self.settings.config.node.resp.databases;
         let (cluster, mut own) = (&mut self.settings.config.cluster, Problems::default());
-        if let Some(source) =
-            read_file(&file, &text, &mut own, |table| cluster.read(&mut self.settings.buckets, databases, table))
+        if let Some(source) = read_file(&file, &text, &mut own, |table| cluster.read(&mut self.settings.buckets, table))
         {
             cluster.check(&self.settings.buckets, &source, &mut own);
         }
@@ -268,10 +266,9 @@ impl Draft {
         all.set("replication", &nodes.len().min(REPLICATION_DEFAULT.into()).to_string(), COMMAND_LINE);
         all.set("coordination.bootstrap", "true", COMMAND_LINE);
         all.extend(keys);
-        let databases = self.settings.config.node.resp.databases;
         let (cluster, mut source, mut own) =
             (&mut self.settings.config.cluster, Source::new(COMMAND_LINE), Problems::default());
-        all.read(&mut source, &mut own, |table| cluster.read(&mut self.settings.buckets, databases, table));
+        all.read(&mut source, &mut own, |table| cluster.read(&mut self.settings.buckets, table));
         cluster.check(&self.settings.buckets, &source, &mut own);
         self.problems.extend(own)
     }

@@ -33,7 +33,7 @@ impl Default for Settings {
         let (config, failover, memory, is_value_limit_auto) = Default::default();
         Settings {
             config,
-            buckets: [(DEFAULT_BUCKET.into(), BucketSettings::default())].into(),
+            buckets: [(DEFAULT_BUCKET.into(), BucketSettings::of_new_cluster())].into(),
             failover,
             memory,
             redis_port: RedisPortConfig::default(),

@@ -1,7 +1,7 @@
 //! The summary and warnings that `kv-server` prints for a valid configuration.
 
 use kv_core::bucket::{BucketSettings, Conflict};
-use kv_core::database::{MISTAKEN_BUCKET, MISTAKEN_BUCKET_NOTE};
+use kv_core::database::DatabaseZero;
 use kv_core::id::NodeId;
 use kv_core::key::DEFAULT_BUCKET;
 
@@ -13,7 +13,13 @@ impl Settings {
     /// Like [`Config::warnings`], for all keys.
     #[doc(hidden)]
     pub fn warnings(&self) -> Vec<String> {
-        self.config.warnings_with(&self.redis_port)
+        let mut warnings = self.config.warnings_with(&self.redis_port);
+        let zero = self.buckets.get(DEFAULT_BUCKET).map(|default| default.database_zero);
+        if zero == Some(DatabaseZero::Default) && self.buckets.contains_key(DatabaseZero::Db0.bucket()) {
+            let reason = "this file gives the bucket default a kind, which makes it database 0";
+            warnings.push(format!("NO DATABASE: Redis clients cannot select the bucket db0: {reason} (buckets.db0)"));
+        }
+        warnings
     }
 }
 
@@ -88,9 +94,6 @@ impl Config {
         }
         if redis_port.plaintext && node.resp.is_exposed() {
             warnings.push("UNENCRYPTED: Redis clients may send passwords and data without TLS (resp.plaintext)".into());
-        }
-        if self.cluster.buckets.contains_key(MISTAKEN_BUCKET) {
-            warnings.push(format!("NO DATABASE: {MISTAKEN_BUCKET_NOTE} (buckets.{MISTAKEN_BUCKET})"));
         }
         if node.is_locked() && node.resp.password.is_some() && !redis_port.plaintext {
             warnings.push("UNUSED: resp.password is ignored with tls; create users with kv-cli user add".into());

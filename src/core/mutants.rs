@@ -314,6 +314,9 @@ pub enum Mutant {
     /// A node takes a database for empty because its own ring lacks it, although another node may have created it.
     #[cfg(feature = "mutants")]
     TrustUnusedDatabase,
+    /// A database that is ordinary only by default uses sloppy quorums.
+    #[cfg(feature = "mutants")]
+    SloppyByDefault,
     /// Each database may use the whole `maxmemory`.
     #[cfg(feature = "mutants")]
     LimitEachDatabase,

@@ -55,7 +55,8 @@ impl Checkpointed for NoEntries {
 pub fn initial_events(host: &Host) -> EventFilter {
     let view = host.node().ring.load();
     let databases = view.buckets.databases();
-    let classes = databases.initial_keyspace_events.as_ref().filter(|_| databases.creates_on_demand(&host.bucket));
+    let classes =
+        databases.initial_keyspace_events.as_ref().filter(|_| view.buckets.database_of(&host.bucket).is_some());
     classes.and_then(|classes| EventFilter::parse(classes.0.as_bytes())).unwrap_or_default()
 }
 

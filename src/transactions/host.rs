@@ -152,7 +152,8 @@ impl Host {
     }
 
     pub fn has_read_lease(&self) -> bool {
-        self.node().ring.load().buckets.settings(&self.bucket).read_lease
+        let view = self.node().ring.load();
+        view.has_read_lease(view.buckets.settings(&self.bucket))
     }
 
     pub fn leader_zone(&self) -> Option<String> {

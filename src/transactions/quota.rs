@@ -10,7 +10,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kv_core::bucket::{EvictionOrder, SizeLimit};
-use kv_core::database::database_of;
 use kv_core::mutant;
 use kv_core::shard::{Quota, Usage, quotas};
 use kv_core::sync::lock;
@@ -51,7 +50,7 @@ impl Host {
         let limit = view.buckets.size_limit_with(&self.bucket, bucket);
         let order = match limit {
             Some(limit) => limit.order,
-            None if policy != EvictionOrder::None && database_of(&self.bucket).is_some() => policy,
+            None if policy != EvictionOrder::None && view.buckets.database_of(&self.bucket).is_some() => policy,
             None => bucket.eviction.into(),
         };
         (limit, order)

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::collection::PageResult;
-use kv_core::database::bucket_of;
+use kv_core::database::DatabaseZero;
 use kv_core::group::GroupSpec;
 use kv_core::id::Epoch;
 use kv_node::groups::BackupSource;
@@ -56,7 +56,8 @@ pub fn guess_buckets(groups: &[u64]) -> BTreeMap<u64, String> {
     const EPOCHS: u64 = 1024;
     const SHARDS: u64 = 1 << 14;
     let mut buckets = BTreeMap::new();
-    let names = Vec::from_iter((0..DATABASES).map(bucket_of));
+    let mut names = Vec::from_iter((0..DATABASES).map(|database| DatabaseZero::Db0.bucket_of(database)));
+    names.push(DatabaseZero::Default.bucket().into());
     for counter in 0..EPOCHS {
         if buckets.len() == groups.len() {
             break;

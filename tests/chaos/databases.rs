@@ -21,7 +21,11 @@ pub fn are_transactional() -> bool {
 
 pub fn configure(cluster: &Cluster) {
     if are_transactional() {
-        files::replace(&cluster.path("cluster.toml"), "partitions =", "transactional_databases = true\npartitions =");
+        files::replace(
+            &cluster.path("cluster.toml"),
+            "transactional_databases = false",
+            "transactional_databases = true",
+        );
     }
 }
 

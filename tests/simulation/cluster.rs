@@ -128,6 +128,7 @@ impl Plan {
 
     fn machine_options(&self) -> Options {
         let mut settings = Settings::default();
+        settings.buckets.insert("default".into(), BucketSettings::default());
         if self.zones.is_some_and(|zones| zones.count > 1) {
             let local = BucketSettings { locality: Locality::Zone, ..BucketSettings::default() };
             let names = ["default"].into_iter().chain(self.merging.map(|_| MERGE));
@@ -151,6 +152,10 @@ impl Plan {
         }
         if self.has_databases {
             settings.buckets.insert("default".into(), databases::bucket());
+        }
+        // Otherwise the clients ask for strict quorums themselves, where a plan needs them.
+        for bucket in settings.buckets.values_mut() {
+            bucket.resp_strict = false;
         }
         Options { settings, has_clock_drift: self.has_clock_drift(), is_supervised: self.exploration.is_some() }
     }

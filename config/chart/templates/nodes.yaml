@@ -87,7 +87,9 @@ spec:
             - name: KV_SET
               value: |
                 arbiters = {{ int .Values.eventLoops }}
-                transactional_databases = {{ .Values.transactionalDatabases }}
+                {{- if not .Values.transactionalDatabases }}
+                transactional_databases = false
+                {{- end }}
                 {{- if .Values.password.secretName }}
                 resp.plaintext = true
                 resp.password = '''$(PASSWORD)'''

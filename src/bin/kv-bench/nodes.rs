@@ -95,7 +95,7 @@ impl Nodes {
         Nodes::prepare(Setup { own: format!("[transfer]\n{transfer}"), ..setup(sync) }, below)?.spawn_all()
     }
 
-    /// Starts three nodes whose default bucket is transactional and has the read lease, as `transactional_databases` do.
+    /// Starts three nodes whose default bucket is transactional and has the read lease.
     pub fn start_transactional(sync: Sync, below: Option<&Path>) -> Result<Nodes, BenchError> {
         let buckets = "[buckets.default]\ntransactions = true\nread_lease = true\n";
         Nodes::prepare(Setup { buckets, ..setup(sync) }, below)?.spawn_all()

@@ -22,9 +22,8 @@ use crate::health;
 
 /// The default native, HTTP and Redis ports of node 1. The other nodes use the following ports.
 const PORTS: [u16; 3] = [8000, 8098, 6380];
-const BUCKETS: &str = "buckets.db1 = { transactions = true, read_lease = true }\n";
 const ZONED_BUCKETS: &str = "buckets.default = { collections = \"merge\", locality = \"zone\" }\n\
-    buckets.db1 = { transactions = true, read_lease = true, collections = \"atomic\", locality = \"cluster\" }\n";
+    buckets.db1 = { transactions = true, collections = \"atomic\", locality = \"cluster\" }\n";
 const NODES: usize = 3;
 const NODES_PER_ZONE: usize = 2;
 /// The nodes' default timeouts allow no more.
@@ -213,7 +212,7 @@ fn write_files(folder: &Path, addresses: Addresses, zones: Option<u8>) -> io::Re
     let entry =
         |(node, id): (&Vec<String>, _)| format!("    {{ id = {id}, address = \"{}\"{} }},\n", node[0], zone(id));
     let nodes: String = addresses.iter().zip(1..).map(entry).collect();
-    let rest = zones.map_or(BUCKETS.into(), |_| format!("replication = {}\n{ZONED_BUCKETS}", addresses.len()));
+    let rest = zones.map_or(String::new(), |_| format!("replication = {}\n{ZONED_BUCKETS}", addresses.len()));
     fs::write(
         folder.join("cluster.toml"),
         format!("name = \"demo\"\nnodes = [\n{nodes}]\ncoordination = {{ bootstrap = true }}\n{rest}"),
@@ -243,27 +242,16 @@ fn describe_zones(sites: &[Site], addresses: &Addresses, round_trip: Duration) -
     text
 }
 
-/// A line with the URL of Redis database 1 if it is transactional, which depends on the stored data.
-pub fn describe_transactional(http: &str, redis: &str) -> String {
-    match health::ask(http, "/buckets/db1/props") {
-        Ok((true, properties)) if properties.contains("\"transactions\":true") => {
-            format!("Transactional Redis database, for job queues: redis://{redis}/1\n")
-        }
-        _ => String::new(),
-    }
-}
-
 fn welcome(folder: &Path, addresses: &Addresses, zones: Option<String>, retention: &str) -> String {
     let own: Vec<&str> = addresses.iter().map(|node| node[0].as_str()).collect();
     let is_usual = own[0].ends_with(&format!(":{}", PORTS[0]));
     let servers = if is_usual { String::new() } else { format!("  export KV_SERVERS={}\n", own.join(",")) };
     let (http, redis) = (&addresses[0][1], addresses[0][2].rsplit(':').next().unwrap_or_default());
-    let transactional = describe_transactional(http, &addresses[0][2]);
     let (count, zones) = zones.map_or(("Three".into(), String::new()), |zones| (own.len().to_string(), zones));
     format!(
         "{count} nodes are ready at {}. In another terminal:\n\n{servers}  kv-cli set foo bar\n  kv-cli get foo\n  \
-         curl {http}/buckets/default/keys/foo\n  redis-cli -p {redis} get foo\n\nWeb console: http://{http}/ui\n\
-         {transactional}{zones}\nCtrl-C stops them. Their data and logs are in {}, which {retention}.\n",
+         curl {http}/buckets/default/keys/foo\n  redis-cli -p {redis} incr visits\n\nWeb console: http://{http}/ui\n\
+         {zones}\nCtrl-C stops them. Their data and logs are in {}, which {retention}.\n",
         own.join(", "),
         folder.display(),
     )

@@ -13,7 +13,7 @@ use std::thread;
 use kv_config::Config;
 use kv_testing::process::ProcessCluster;
 
-use crate::demo::{describe_transactional, node_command, supervise};
+use crate::demo::{node_command, supervise};
 
 /// The ANSI color of each node.
 const COLORS: [u8; 3] = [36, 33, 35];
@@ -59,10 +59,9 @@ fn print_log(id: u32, color: u8, log: PipeReader, config: &Path) {
         if id == 1
             && line.contains("ready: `kv-cli")
             && let Ok(Config { node, .. }) = Config::load(config, &Default::default())
-            && let Some((http, redis)) = node.http.listen.zip(node.resp.listen)
+            && let Some(redis) = node.resp.listen
         {
-            // The node would block if its log were not read meanwhile.
-            thread::spawn(move || describe_transactional(&http, &redis).lines().for_each(report));
+            report(&format!("Redis clients connect to redis://{redis}"));
         }
     }
 }

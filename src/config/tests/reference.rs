@@ -6,6 +6,9 @@ use super::*;
 
 const REFERENCE: &str = include_str!("../../../config/reference.toml");
 
+/// Shown as comments, because they have no default: each of their values is a choice.
+const CHOICES: [&str; 2] = ["transactional_databases", "buckets.default.transactions"];
+
 /// The cluster file and the node file.
 fn halves() -> (&'static str, &'static str) {
     let middle = REFERENCE.find("# ===== node1.toml").expect("the second half has its heading");
@@ -30,7 +33,7 @@ fn read(cluster: &str, node: &str) -> (Config, Vec<String>) {
 fn read_settings(cluster: &str, node: &str) -> (Settings, Vec<String>) {
     let (mut all, mut problems, mut path) = (Settings::default(), Problems::default(), Default::default());
     let read_cluster =
-        read_file("cluster", cluster, &mut problems, |table| all.config.cluster.read(&mut all.buckets, 16, table));
+        read_file("cluster", cluster, &mut problems, |table| all.config.cluster.read(&mut all.buckets, table));
     let read_node = read_file("node", node, &mut problems, |table| all.read_node(&mut path, table));
     let sources = [read_cluster, read_node].map(|source| source.expect("TOML"));
     let left_out = sources.iter().flat_map(|source| source.defaulted().clone()).collect();
@@ -44,6 +47,7 @@ fn the_reference_shows_the_defaults() {
     let voters = std::mem::take(&mut shown.cluster.coordination.voters);
     assert_eq!(voters, shown.cluster.voters(), "by default the lowest three vote");
     assert_eq!(shown, Config::default());
+    assert_eq!(read_settings(cluster, node).0.buckets, Settings::default().buckets);
 }
 
 #[test]
@@ -51,7 +55,10 @@ fn the_reference_shows_the_table_of_bucket_properties() {
     let mut section = "[buckets.default]\n".to_string();
     for property in kv_core::bucket::PROPERTIES {
         section.extend(property.description().map(|line| format!("# {line}\n")));
-        let value = property.default_value();
+        let value = property.get(&kv_core::bucket::BucketSettings::of_new_cluster());
+        if CHOICES.contains(&format!("buckets.default.{}", property.name).as_str()) {
+            section += "# ";
+        }
         section += &format!("{} = {}\n", property.name, value.parse().unwrap_or(toml::Value::String(value)));
     }
     assert!(REFERENCE.contains(&section), "config/reference.toml needs this section:\n{section}");
@@ -63,7 +70,7 @@ fn the_reference_leaves_no_key_out() {
     let instead = read(&with_alternative(cluster), &with_alternative(node)).1;
     let left_out = read(cluster, node).1.into_iter();
     let left_out: Vec<_> = left_out.filter(|key| !repeats(key) && instead.contains(key)).collect();
-    assert_eq!(left_out, [""; 0]);
+    assert_eq!(left_out, CHOICES);
 }
 
 /// Only the first `[[nodes]]` table shows the optional keys.

@@ -3,9 +3,9 @@
 //! The `default` bucket always exists, and applies to bare keys and to buckets without their own properties. A bucket
 //! copies the inherited properties from `default` when it is first configured, and does not follow later changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::bucket::{BucketSettings, PROPERTIES, PropertyChanges};
+use kv_core::bucket::{BucketMap, BucketSettings, Buckets, PROPERTIES, PropertyChanges};
 use kv_core::group::Phase;
 use kv_core::id::Epoch;
 use kv_core::key::DEFAULT_BUCKET;
@@ -17,6 +17,7 @@ use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
 use super::paths;
 use super::records::{BucketRecord, ClusterRecord, Rest, RingRecord};
+use super::view::View;
 use crate::api::Session;
 use crate::tree::CreateMode;
 
@@ -89,6 +90,28 @@ pub async fn latest_epoch(session: &dyn Session) -> Result<Epoch, Error> {
     Ok(ring.ok_or(Error::NotFounded)?.value.epoch)
 }
 
+/// Stores the choice of ordinary Redis databases that a node's configuration makes. Unlike other properties, it applies
+/// to an existing cluster, because the operator must be able to make it before a Redis client is refused.
+#[boxed]
+pub async fn store_ordinary_choices(session: &dyn Session, view: &View, configured: BucketMap) -> Result<(), Error> {
+    let configured = Buckets::resolve(configured);
+    let stored = Buckets::resolve(view.bucket_settings());
+    let mut changes = PropertyChanges::default();
+    changes.add("resp_strict", "false").expect("the property is a flag");
+    for name in BTreeSet::from_iter(stored.configured().keys().chain(configured.configured().keys())) {
+        // The databases without their own properties inherit from `default`, whatever its own kind is.
+        let is_strict = match name.as_str() {
+            DEFAULT_BUCKET => stored.databases().resp_strict,
+            _ => stored.is_strict_database(name.as_bytes()),
+        };
+        if is_strict && !configured.settings(name.as_bytes()).resp_strict {
+            update_bucket(session, name, &changes).await?;
+            log::info!("stored resp_strict=false for the bucket {name}, as the configuration asks");
+        }
+    }
+    Ok(())
+}
+
 /// Updates a bucket's properties and returns all of them. Increments the ring epoch unless nothing changes.
 /// A change of `transactions` or `shards` only begins here. The nodes then finish or revert it. A database that
 /// is created on demand needs no such step, and is created by any update, including an empty one.
@@ -137,6 +160,10 @@ pub async fn update_bucket(
         let mut settings = changes.apply(before.clone(), before.transactions || is_new);
         let becomes_ordinary = before.transactions && changes.transactions() == Some(false);
         if becomes_ordinary {
+            // Refuse invalid changes now, but keep those that need an ordinary bucket for a second update.
+            let ordinary = changes.apply(before.with_transactions(false), false);
+            check(name, &BucketSettings { shards: 1, ..ordinary }, cluster.replication)?;
+            settings = settings.with_transactions(true);
             // Another number would ask for new groups once these have closed.
             settings.shards = before.shards;
         }

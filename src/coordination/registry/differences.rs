@@ -36,9 +36,10 @@ pub fn differences_with(view: &View, config: &ClusterConfig, buckets: &BucketMap
     for (name, ours) in buckets {
         let theirs = kept.configured().get(name).unwrap_or(kept.settings(name.as_bytes()));
         for (property, configured, kept) in ours.differences(theirs) {
-            // Size limits are usually set at run time, so a configuration without one does not contradict them.
-            let is_omitted_limit = matches!(property.name, "max_bytes" | "eviction") && !property.is_set(ours);
-            if is_omitted_limit || property.is_for_databases {
+            // These are usually set at run time, so a configuration without one does not contradict them.
+            let is_optional = matches!(property.name, "max_bytes" | "eviction" | "read_lease");
+            // A node stores `resp_strict` instead.
+            if is_optional && !property.is_set(ours) || property.name == "resp_strict" || property.is_for_databases {
                 continue;
             }
             compare(&mut messages, &format!("{} of bucket '{name}'", property.name), configured, kept);

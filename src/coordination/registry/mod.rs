@@ -87,7 +87,7 @@ mod voters;
 pub use acceptance::accept_losses;
 pub use alarms::{dismiss, raise};
 pub use backup_places::{ArchiveReport, ArchiveWindow, BackupPlace, BackupPlaces};
-pub use buckets::{latest_epoch, update_bucket};
+pub use buckets::{latest_epoch, store_ordinary_choices, update_bucket};
 pub use compat::{BucketChanges, all_properties, buckets, differences, found, properties, set_bucket};
 pub use cordons::Cordons;
 pub use differences::differences_with;

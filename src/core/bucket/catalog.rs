@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{BucketSettings, CollectionMode, Locality, SizeLimit};
 use crate::compat::ReleasedBuckets;
-use crate::database::database_of;
+use crate::database::DatabaseZero;
 use crate::key::DEFAULT_BUCKET;
 use crate::shard::{Resharding, Shard, ShardMap, ShardSpec};
 
@@ -121,6 +121,27 @@ impl Buckets {
         &self.databases
     }
 
+    #[inline]
+    pub fn database_zero(&self) -> DatabaseZero {
+        self.databases.database_zero
+    }
+
+    /// The number by which Redis clients select the bucket.
+    #[inline]
+    pub fn database_of(&self, name: &[u8]) -> Option<u32> {
+        self.database_zero().database_of(name)
+    }
+
+    /// Whether the bucket is a Redis database that is ordinary although nobody has chosen that.
+    #[inline]
+    pub fn is_strict_database(&self, name: &[u8]) -> bool {
+        let bucket = self.settings(name);
+        bucket.resp_strict
+            && !bucket.transactions
+            && !bucket.excludes_transactions()
+            && self.database_of(name).is_some()
+    }
+
     /// Whether the bucket is a transactional database that gets its group with its first write.
     pub fn is_unused_database(&self, name: &[u8]) -> bool {
         self.databases.creates_on_demand(name) && !self.effective.contains_key(name)
@@ -137,7 +158,7 @@ impl Buckets {
         if let Some(max_bytes) = bucket.max_bytes {
             return Some(SizeLimit { max_bytes, order: bucket.eviction.into(), is_shared: false });
         }
-        self.shared_limit().filter(|_| bucket.transactions && database_of(name).is_some())
+        self.shared_limit().filter(|_| bucket.transactions && self.database_of(name).is_some())
     }
 
     #[inline]
@@ -230,6 +251,22 @@ mod tests {
         assert_eq!(matching(Buckets::is_transactional), ["default", "db1", "db3", "jobs"]);
         assert_eq!(matching(Buckets::is_unused_database), ["db3"]);
         assert_eq!(matching(Buckets::shares_limit), ["default", "db3"]);
+    }
+
+    #[test]
+    fn only_a_database_that_is_ordinary_by_default_is_strict() {
+        let plain = BucketSettings::default();
+        let chosen = BucketSettings { resp_strict: false, ..plain.clone() };
+        let merging = BucketSettings { collections: CollectionMode::Merge, ..plain.clone() };
+        let strict = |default: &BucketSettings| {
+            let configured = [("default", default), ("db1", &chosen), ("db2", &merging), ("carts", &plain)];
+            let buckets = Buckets::resolve(configured.map(|(name, settings)| (name.into(), settings.clone())).into());
+            let names = ["default", "db0", "db1", "db2", "db3", "carts"];
+            Vec::from_iter(names.into_iter().filter(|name| buckets.is_strict_database(name.as_bytes())))
+        };
+        assert_eq!(strict(&plain), ["default", "db3"]);
+        assert!(strict(&chosen).is_empty());
+        assert!(strict(&BucketSettings::of_new_cluster()).is_empty());
     }
 
     #[test]

@@ -112,14 +112,32 @@ impl PropertyChanges {
         property.set(&mut self.values, value).map(|()| self.properties.push(property))
     }
 
+    pub fn has(&self, name: &str) -> bool {
+        self.properties.iter().any(|property| property.name == name)
+    }
+
     /// The new value of `transactions`, if there is one.
     pub fn transactions(&self) -> Option<bool> {
-        self.properties.iter().any(|property| property.name == "transactions").then_some(self.values.transactions)
+        self.has("transactions").then_some(self.values.transactions)
     }
 
     /// The new value of `shards`, if there is one.
     pub fn shards(&self) -> Option<u16> {
-        self.properties.iter().any(|property| property.name == "shards").then_some(self.values.shards)
+        self.has("shards").then_some(self.values.shards)
+    }
+
+    /// Adds what these changes imply for a Redis database, which is transactional unless they choose another kind.
+    #[must_use]
+    pub fn for_database(&self) -> PropertyChanges {
+        let mut changes = self.clone();
+        let mut disable = |name| changes.add(name, "false").expect("the property is a flag");
+        if self.transactions() == Some(false) && !self.has("resp_strict") {
+            disable("resp_strict");
+        }
+        if self.transactions().is_none() && self.values.excludes_transactions() {
+            disable("transactions");
+        }
+        changes
     }
 
     /// The built-in defaults with these changes.

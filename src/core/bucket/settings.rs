@@ -6,7 +6,7 @@ use super::databases::{DatabaseCount, EventClasses, MemoryPolicy};
 use super::property::Applies::{Always, IgnoredWithTransactions, WithTransactions, WithoutTransactions};
 use super::values::{ByteLimit, ImporterId, PropertyValue, Replicas, ShardCount, ZoneName};
 use super::{BlindWrite, CollectionMode, Conflict, Eviction, Locality, OnSiblings, Property, QuorumSize};
-use crate::database::database_of;
+use crate::database::{DATABASES_MAX, DatabaseZero};
 
 /// A row has the help text, name, type and default, and then the fields of [`Property`] that differ from the usual.
 macro_rules! properties {
@@ -67,11 +67,16 @@ properties! {
     blind_write: BlindWrite = BlindWrite::Supersede, is_in_http: false;
     /// With "error", Redis commands fail on a key with siblings and suggest KV.GET. "newest" uses the newest.
     resp_siblings: OnSiblings = OnSiblings::Error, is_in_http: false;
+    /// In a Redis database that is neither transactional, merging nor local to a zone, true gives Redis commands
+    /// strict quorums and refuses those that need several keys at once. Setting transactions to false turns it off.
+    // Release 0.1.7 keeps the value and behaves as with false, so it can be set during an upgrade.
+    resp_strict: bool = true, since: 9, is_in_http: false;
     /// "merge" makes new hashes, sets, sorted sets and counters CRDTs, which stay writable in a network partition.
     /// With "atomic", their writes need a majority.
     collections: CollectionMode = CollectionMode::Atomic, since: 4, applies: WithoutTransactions, is_in_http: false;
     /// true orders all keys of the bucket in one Raft log, so that MULTI and Lua scripts are atomic over any keys.
-    /// To change it, the bucket must be empty and all nodes must be up.
+    /// To change it, the bucket must be empty and all nodes must be up. A Redis database is transactional by
+    /// default, and other buckets are not.
     transactions: bool = false, since: 5, is_inherited: false;
     /// The number of Raft groups, each with a range of Redis Cluster's hash slots. With more than 1, the keys of a
     /// transaction or script must share a hash tag. A bucket with keys can only grow to a multiple of its number.
@@ -91,8 +96,13 @@ properties! {
     /// Set by `kv-cli import --follow` until its cut-over. Meanwhile Redis clients cannot write to the bucket.
     /// "none" stops that import and allows writes.
     importer: Option<ImporterId> = None, since: 6, is_inherited: false, is_in_http: false;
-    /// Each Redis database below this number that has no properties of its own is transactional, and gets its Raft
+    /// The bucket that is Redis database 0. A new cluster has "db0", unless its configuration sets transactions,
+    /// collections or locality of the bucket default. A change moves no key, and disconnects all Redis clients.
+    database_zero: DatabaseZero = DatabaseZero::Default,
+        since: 10, is_inherited: false, is_in_http: false, is_for_databases: true;
+    /// Each Redis database below this number is transactional unless it is given another kind, and gets its Raft
     /// group with its first write. To raise it, the added databases must be empty and all nodes must be up.
+    /// A new cluster has 10000, or 0 if the databases inherit collections or locality from the bucket default.
     databases_on_demand: DatabaseCount = 0, since: 9, is_inherited: false, is_in_http: false, is_for_databases: true;
     /// The notify-keyspace-events that a database starts with.
     initial_keyspace_events: Option<EventClasses> = None,
@@ -132,6 +142,18 @@ pub enum BadSettings {
 }
 
 impl BucketSettings {
+    /// The bucket `default` of a new cluster whose configuration says nothing about buckets.
+    pub fn of_new_cluster() -> BucketSettings {
+        let plain = BucketSettings::default();
+        BucketSettings { database_zero: DatabaseZero::Db0, databases_on_demand: DATABASES_MAX, ..plain }
+    }
+
+    /// Whether the bucket merges or has local quorums, neither of which a transactional bucket can do.
+    #[inline]
+    pub fn excludes_transactions(&self) -> bool {
+        self.collections == CollectionMode::Merge || self.locality == Locality::Zone
+    }
+
     #[inline]
     pub fn kind(&self) -> BucketKind {
         match (self.transactions, self.collections) {
@@ -150,13 +172,13 @@ impl BucketSettings {
     /// What a database that is created on demand starts with, if these are the settings of `default`.
     #[must_use]
     pub fn of_new_database(&self) -> BucketSettings {
-        BucketSettings { read_lease: true, ..self.inherited().with_transactions(true) }
+        self.inherited().with_transactions(true)
     }
 
     /// Whether `databases_on_demand` includes the bucket, if these are the settings of `default`.
     #[inline]
     pub fn creates_on_demand(&self, bucket: &[u8]) -> bool {
-        self.databases_on_demand > 0 && database_of(bucket).is_some_and(|number| number < self.databases_on_demand)
+        self.database_zero.database_of(bucket).is_some_and(|number| number < self.databases_on_demand)
     }
 
     /// Resets the properties that only `default` can have.

@@ -141,6 +141,7 @@ words! {
     CollectionMode { "atomic" = Self::Atomic, "merge" = Self::Merge }
     Locality { "cluster" = Self::Cluster, "zone" = Self::Zone }
     Eviction { "lru" = Self::Lru, "ttl" = Self::Ttl, "none" = Self::None }
+    crate::database::DatabaseZero { "default" = Self::Default, "db0" = Self::Db0 }
     super::MemoryPolicy {
         "noeviction" = Self::Noeviction,
         "allkeys-lru" = Self::AllkeysLru,

@@ -146,7 +146,7 @@ async fn set(backend: &Backend, bucket: &[u8], body: &[u8]) -> HttpResult<()> {
     Ok(())
 }
 
-/// Restores the properties of the `default` bucket. The kind of the bucket stays as it is.
+/// Restores the properties of the `default` bucket. The kind of the bucket and the Redis databases stay as they are.
 async fn reset(backend: &Backend, bucket: &[u8]) -> HttpResult<()> {
     let (bucket_name, gateway) = (text(bucket)?, gateway(backend)?);
     let view = backend.with_node(|node| node.ring.load_full())?;
@@ -158,7 +158,8 @@ async fn reset(backend: &Backend, bucket: &[u8]) -> HttpResult<()> {
     let wanted = default.with_transactions(present.transactions);
     let n = |bucket: &BucketSettings| bucket.n.unwrap_or(view.ring.replication);
     let is_reset = |property: &&Property| match property.name {
-        TRANSACTIONS | COLLECTIONS => false,
+        TRANSACTIONS | COLLECTIONS | "resp_strict" => false,
+        _ if property.is_for_databases => false,
         // `n` can only be lowered, because additional primaries would have none of the bucket's data.
         "n" => n(present) >= n(&wanted),
         _ => true,

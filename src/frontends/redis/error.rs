@@ -170,9 +170,19 @@ pub fn aborted(cause: &CommandError) -> CommandError {
 pub fn transactions_advice(bucket: &[u8]) -> String {
     format!(
         "a transactional bucket has no such limit: run `kv-cli bucket set {} transactions=true` while it is empty \
-         (FLUSHDB deletes its keys), or start a server with `kv-server redis`",
+         (FLUSHDB deletes its keys; the manual's page on export shows how to keep them)",
         bucket.escape_ascii()
     )
+}
+
+/// For a command or transaction over several keys of a database with `resp_strict`.
+pub fn not_atomic(bucket: &[u8]) -> CommandError {
+    CommandError::other(format!(
+        "this database cannot use several keys atomically, so nothing was done; {}. To accept that each key changes on \
+         its own, run `kv-cli bucket set {} transactions=false`",
+        transactions_advice(bucket),
+        bucket.escape_ascii()
+    ))
 }
 
 pub fn needs_one_order(feature: &str, bucket: &[u8]) -> CommandError {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kv_config::{ListenError, Port};
+use kv_core::database::DatabaseZero;
 use kv_core::sync::lock;
 use kv_listener::Frontend;
 use kv_node::clients::access::{Caller, PortPolicy, REDIS_LISTENER};
@@ -77,6 +78,7 @@ pub fn open_all(
         standalone.persistence.state().set_write_counter(write_counter(&shared));
         tasks::spawn(sample_rates(frontend.clone(), shared.clone(), stop.clone()));
     }
+    tasks::spawn(follow_database_zero(frontend.guard.database_zero.subscribe(), shared.clone(), stop.clone()));
     let timeout = frontend.config.timing.request_timeout() + EXTRA_TIME_MAX;
     frontend.env.watchdog().watch("Redis commands", &shared.progress, timeout);
     let next_id = Arc::new(AtomicU64::new(1));
@@ -106,6 +108,28 @@ fn write_counter(shared: &Arc<Shared>) -> Box<dyn Fn() -> u64 + Send> {
         let writes = commands.filter(|(command, _)| matches!(command.access, Access::Write | Access::Update));
         writes.map(|(_, counters)| counters.calls.load(Ordering::Relaxed)).sum()
     })
+}
+
+/// Closes all connections when database 0 becomes another bucket, because each has looked that bucket up once.
+async fn follow_database_zero(
+    mut published: watch::Receiver<Option<DatabaseZero>>,
+    shared: Arc<Shared>,
+    mut stop: watch::Receiver<bool>,
+) {
+    let mut known = *published.borrow_and_update();
+    loop {
+        tokio::select! {
+            biased;
+            _ = stop.changed() => return,
+            Ok(()) = published.changed() => {}
+        }
+        let current = *published.borrow_and_update();
+        if known.is_some() && known != current {
+            log::info!("closing all Redis connections, because database 0 is now another bucket");
+            shared.connections.query(&ClientQuery { filters: vec![], kills: true }, &shared.statistics);
+        }
+        known = current;
+    }
 }
 
 /// Without this task, `INFO` reports the mean rates since the previous `INFO`.

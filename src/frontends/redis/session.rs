@@ -62,9 +62,9 @@ impl Session {
         };
         let rng = SmallRng::from_rng(&mut channel.node.env.rng(id, Purpose::Pick));
         let client = Client {
+            bucket: bucket_of(&channel.node, 0),
             channel,
             caller,
-            bucket: bucket_of(0),
             options: Options::default(),
             hold: None,
             is_watching: false,
@@ -133,7 +133,7 @@ impl Session {
 
     pub fn select(&mut self, database: u32) {
         self.database = database;
-        Arc::make_mut(&mut self.client).bucket = bucket_of(database);
+        Arc::make_mut(&mut self.client).bucket = bucket_of(self.node(), database);
     }
 
     pub fn set_watching(&mut self, is_watching: bool) {

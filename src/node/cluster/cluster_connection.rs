@@ -15,7 +15,6 @@ use kv_coordination::registry::{self, Cordons, Joiner, RateLimits, Verdict, View
 use kv_coordination::status::SharedStatus;
 use kv_coordination::{Membership, SharedSession};
 use kv_core::access::Users;
-use kv_core::ring::Ring;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -26,7 +25,7 @@ use crate::cluster::bootstrap::{ClusterMember, Ending, Reception, SharedHome, Th
 use crate::cluster::divergence;
 use crate::cluster::driver::Driver;
 use crate::cluster::lease::Lease;
-use crate::cluster::view::SharedRing;
+use crate::cluster::view::{RingView, SharedRing};
 use crate::repair::transfer::{Presence, Watched};
 use crate::runtime::env::Env;
 use crate::runtime::tasks;
@@ -67,9 +66,11 @@ impl ClusterConnection {
         let (lease, session) = (Lease::none(), member.session.clone());
         let (publish, first) = oneshot::channel();
         let (store, observing) = (reception.me().start.store, env.clone());
-        let tell = move |ring: &Ring| {
+        let database_zero = guard.database_zero.clone();
+        let tell = move |view: &RingView| {
+            database_zero.send_replace(Some(view.buckets.database_zero()));
             if let Some(observer) = observing.observer() {
-                observer.published(store, ring);
+                observer.published(store, &view.ring);
             }
         };
         let ring_manager = env.start(0, move |_| RingManager::new(publish, tell));

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use kv_core::access::Users;
-use kv_core::bucket::{Buckets, Locality};
+use kv_core::bucket::{BucketSettings, Buckets, Locality};
 use kv_core::group::target_voters;
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
@@ -46,6 +46,19 @@ impl RingView {
     #[inline]
     pub fn is_zoned(&self, bucket: &[u8]) -> bool {
         self.has_zoned_buckets && self.buckets.settings(bucket).locality == Locality::Zone
+    }
+
+    /// Whether the bucket's leader answers reads under a lease. A single node needs no promise of another, so its lease
+    /// assumes nothing about clocks.
+    #[inline]
+    pub fn has_read_lease(&self, bucket: &BucketSettings) -> bool {
+        bucket.read_lease || self.ring.members().len() == 1
+    }
+
+    /// The name of the bucket that is Redis database 0.
+    #[inline]
+    pub fn database_zero(&self) -> &'static [u8] {
+        self.buckets.database_zero().bucket().as_bytes()
     }
 
     /// The route of a local quorum. `own` is the local store.
@@ -112,9 +125,10 @@ impl RingView {
         leaders
     }
 
-    /// Whether a node that reaches only these stores, including its own, should serve the default bucket.
+    /// Whether a node that reaches only these stores, including its own, should serve database 0.
     pub(crate) fn can_serve_default(&self, reaches: impl Fn(&StoreId) -> bool) -> bool {
-        let (name, members) = (DEFAULT_BUCKET.as_bytes(), self.ring.members());
+        let name = self.database_zero();
+        let members = self.ring.members();
         let has_majority = |spec: &&ShardSpec| {
             let slice = spec.slice(name, &self.ring);
             let targets = target_voters(&slice, self.buckets.settings(name));

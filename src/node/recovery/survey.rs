@@ -36,6 +36,11 @@ pub(crate) struct LocalStore {
 }
 
 impl LocalStore {
+    /// Whether the node's ring has come from the coordination service since it started.
+    pub fn has_read_registry(&self) -> bool {
+        self.presence.borrow().is_some()
+    }
+
     pub fn new(parts: &ReplicaParts, presence: Watched, has_cut: bool) -> LocalStore {
         LocalStore {
             engine: Arc::downgrade(&parts.engine),

@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use kv_core::access::{Need, Right};
-use kv_core::key::DEFAULT_BUCKET;
 use kv_core::sync::lock;
 use kv_core::topic_filter::{Slot, channel_slot};
 use kv_wire::peer::TopicKind;
@@ -45,17 +44,17 @@ pub fn may_see(caller: &Caller, channel: &[u8], payload: Option<&[u8]>) -> bool 
     }
     caller.is_unrestricted()
         || caller.could(need(Right::Read, channel))
-            && notified_key(channel, payload)
+            && notified_key(caller, channel, payload)
                 .is_none_or(|(bucket, name)| caller.could(Need::Key(Right::Read, &bucket, name)))
 }
 
 /// The bucket and the name of the key that a keyspace notification is about.
-fn notified_key<'a>(channel: &'a [u8], payload: Option<&'a [u8]>) -> Option<(Vec<u8>, &'a [u8])> {
+fn notified_key<'a>(caller: &Caller, channel: &'a [u8], payload: Option<&'a [u8]>) -> Option<(Vec<u8>, &'a [u8])> {
     let of_key = channel.strip_prefix(b"__keyspace@");
     let rest = of_key.or_else(|| channel.strip_prefix(b"__keyevent@"))?;
     let (database, rest) = rest.split_at(rest.iter().position(|byte| !byte.is_ascii_digit())?);
     let subject = rest.strip_prefix(b"__:")?;
-    let bucket = if database == b"0" { DEFAULT_BUCKET.into() } else { [b"db", database].concat() };
+    let bucket = if database == b"0" { caller.database_zero().bucket().into() } else { [b"db", database].concat() };
     Some((bucket, if of_key.is_some() { subject } else { payload? }))
 }
 

@@ -120,6 +120,8 @@ impl From<PeerLacksFeature> for io::Error {
 pub struct FeatureGate {
     /// The number of the newest enabled feature, or zero.
     version: AtomicU16,
+    /// The same, when the node started.
+    version_at_start: u16,
     is_unsaved: AtomicBool,
     changes: watch::Sender<Option<Feature>>,
     started: Moment,
@@ -137,7 +139,13 @@ impl FeatureGate {
             }
         }
         let changes = watch::Sender::new(Feature::of(version));
-        Ok(FeatureGate { version: version.into(), is_unsaved: false.into(), changes, started: now() })
+        Ok(FeatureGate {
+            version: version.into(),
+            version_at_start: version,
+            is_unsaved: false.into(),
+            changes,
+            started: now(),
+        })
     }
 
     pub fn newest(&self) -> Option<Feature> {
@@ -146,6 +154,10 @@ impl FeatureGate {
 
     pub fn allows(&self, feature: Feature) -> bool {
         self.version.load(Ordering::Relaxed) >= feature as u16
+    }
+
+    pub fn allowed_at_start(&self, feature: Feature) -> bool {
+        self.version_at_start >= feature as u16
     }
 
     /// The lowest format of a data directory that may store what is enabled, or zero.

@@ -29,6 +29,7 @@ mod replication;
 mod requests;
 pub mod script_cache;
 mod slots;
+mod strict;
 mod topology;
 mod unresolved;
 pub mod waiters;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use kv_core::id::{NodeId, StoreId};
-use kv_core::key::DEFAULT_BUCKET;
 use kv_core::shard::{SlotPrimaries, SlotPrimary, SlotRange};
 use kv_core::sort::ColdSort;
 use kv_wire::boxed;
@@ -13,8 +12,6 @@ use kv_wire::peer::Endpoint;
 use super::Topology;
 use crate::NodeHandle;
 use crate::runtime::env::Env;
-
-const BUCKET: &[u8] = DEFAULT_BUCKET.as_bytes();
 
 pub struct SlotMap {
     /// Has all primaries.
@@ -66,7 +63,7 @@ impl NodeHandle {
             return Some(Arc::new(SlotMap { topology, primaries }));
         }
 
-        let leaders = self.redis.groups.get().ok()?.leaders(BUCKET);
+        let leaders = self.redis.groups.get().ok()?.leaders(self.ring.load().database_zero());
         let (topology, leaders) = tokio::join!(self.topology(arbiter, None), leaders);
         let topology = topology?;
         let found =
@@ -91,9 +88,11 @@ impl NodeHandle {
     fn probable_primaries(&self, topology: &Topology) -> Vec<SlotPrimary> {
         let any_node = topology.nodes().iter().map(|endpoint| endpoint.node).cycle();
         let primary = |(slots, node)| SlotPrimary { slots, node, is_confirmed: false };
-        match &self.shard_routes(BUCKET)[..] {
+        if self.has_single_primary() {
+            return vec![primary((SlotRange::ALL, topology.master().node))];
+        }
+        match &self.shard_routes(self.ring.load().database_zero())[..] {
             [] => SlotRange::divide(topology.nodes().len()).zip(any_node).map(primary).collect(),
-            [_] => vec![primary((SlotRange::ALL, topology.master().node))],
             routes => {
                 let serving = |nodes: &[NodeId]| nodes.iter().copied().find(|node| topology.get(*node).is_some());
                 let nodes = routes.iter().zip(any_node);
@@ -107,8 +106,9 @@ impl NodeHandle {
         let view = self.ring.load();
         let mut primaries = self.probable_primaries(topology);
         let mut stores = leaders;
-        if stores.is_empty() {
-            let zone = |store| view.ring.member(store).filter(|_| view.is_zoned(BUCKET)).map(|member| &member.zone);
+        if stores.is_empty() && !self.has_single_primary() {
+            let is_zoned = view.is_zoned(view.database_zero());
+            let zone = |store| view.ring.member(store).filter(|_| is_zoned).map(|member| &member.zone);
             let mut members = Vec::from_iter(view.ring.members());
             members.retain(|member| member.weight > 0 && member.node != NodeId::NONE);
             members.retain(|member| zone(member.store) == zone(self.start.store));

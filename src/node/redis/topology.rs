@@ -12,7 +12,6 @@ use std::time::Duration;
 use kv_config::FailoverConfig;
 use kv_core::id::{NodeId, StoreId};
 use kv_core::impairment::Fitness;
-use kv_core::key::DEFAULT_BUCKET;
 use kv_core::ring::StandIn;
 use kv_core::sort::ColdSort;
 use kv_core::sync::lock;
@@ -157,7 +156,7 @@ impl NodeHandle {
         let view = self.ring.load_full();
         let ranking = self.ranking();
         let zone = |store| view.ring.member(store).map(|member| &member.zone);
-        let is_distant = |store| view.is_zoned(DEFAULT_BUCKET.as_bytes()) && zone(store) != zone(self.start.store);
+        let is_distant = |store| view.is_zoned(view.database_zero()) && zone(store) != zone(self.start.store);
         // Clients get only the nodes of the best rank.
         let rank = |store| {
             let fitness = ranking.fitness(store);
@@ -192,8 +191,9 @@ impl NodeHandle {
             state.own.clone()?
         };
         let groups = self.redis.groups.get().ok()?;
-        let led = if self.has_single_shard() { groups.own_reports() } else { vec![] };
-        let leader_term = led.iter().find(|group| group.bucket == DEFAULT_BUCKET).map(|group| group.term);
+        let led = if self.has_single_primary() { groups.own_reports() } else { vec![] };
+        let bucket = self.ring.load().database_zero();
+        let leader_term = led.iter().find(|group| group.bucket.as_bytes() == bucket).map(|group| group.term);
         let is_leaving = self.ring.load().ring.stands_in(self.start.store) == StandIn::Never;
         if is_leaving && self.env.settings().failover.redirects {
             return None;
@@ -201,10 +201,13 @@ impl NodeHandle {
         (!self.is_cut_off()).then_some(Endpoint { leader_term, ..own })
     }
 
-    /// Whether Cluster clients are given one primary, which is the leader of database 0.
-    #[doc(hidden)]
-    pub fn has_single_shard(&self) -> bool {
-        self.ring.load().buckets.shards(DEFAULT_BUCKET.as_bytes()).len() == 1
+    /// Whether Cluster clients are given one primary, which is the [master](Topology::master).
+    pub fn has_single_primary(&self) -> bool {
+        let view = self.ring.load();
+        let bucket = view.database_zero();
+        // Without redirects each primary answers for all keys, so a client that asks several would count keys twice.
+        let would_repeat_keys = self.is_strict_database(bucket) && !self.env.settings().failover.redirects;
+        view.buckets.shards(bucket).len() == 1 || view.buckets.is_unused_database(bucket) || would_repeat_keys
     }
 
     /// Whether a client whose command has failed should look for another node. The connections of Sentinel and Cluster

@@ -1,6 +1,6 @@
 //! The advice for a node that has met a bug, in `kv-cli status` and the web console.
 
-use kv_core::database::database_of;
+use kv_core::database::database_number;
 use kv_core::id::NodeId;
 use kv_wire::index::PausedIndex;
 
@@ -20,7 +20,7 @@ pub fn advise_on_panics(node: NodeId, panics: u64) -> Advice {
 }
 
 pub fn advise_on_paused_index(node: NodeId, PausedIndex { bucket, name }: &PausedIndex) -> Advice {
-    let database = database_of(bucket.as_bytes()).filter(|database| *database > 0);
+    let database = database_number(bucket.as_bytes()).filter(|database| *database > 0);
     let select = database.map(|number| format!(" -n {number}")).unwrap_or_default();
     Advice {
         summary: format!("Node {node} has paused the index {name} of bucket {bucket}."),

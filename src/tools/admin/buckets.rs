@@ -6,8 +6,10 @@ use bytes::Bytes;
 use kv_cli_runtime::{CliError, CliFuture, Name};
 use kv_client::{Client, Listing};
 use kv_core::bucket::{BucketSettings, Buckets};
-use kv_core::database::database_of;
+use kv_core::compat::Bucket;
+use kv_core::database::{DatabaseZero, database_number};
 use kv_core::id::Epoch;
+use kv_core::key::DEFAULT_BUCKET;
 use kv_wire::report::{Inspect, Inspection};
 use kv_wire::tree::{BucketsReport, TreeAnswer, TreeRequest};
 
@@ -25,6 +27,12 @@ pub async fn read(client: &Client) -> Result<(BucketsReport, Buckets), CliError>
     Ok((report, Buckets::resolve(configured)))
 }
 
+/// Any user may ask this, and the node needs no majority to answer.
+pub async fn database_zero(client: &Client) -> Result<DatabaseZero, CliError> {
+    let extensions = read_extensions(Tree { client, sync: false }).await?;
+    Ok(extensions.join(DEFAULT_BUCKET, &Bucket::default()).database_zero)
+}
+
 /// The properties of a bucket, if it is transactional.
 pub fn transactional(client: &Client, name: impl AsRef<[u8]>) -> Option<BucketSettings> {
     let ring = client.ring();
@@ -36,7 +44,7 @@ pub fn transactional(client: &Client, name: impl AsRef<[u8]>) -> Option<BucketSe
 pub async fn create_databases(client: &Client, names: impl IntoIterator<Item = String>) -> Result<(), CliError> {
     let is_known = |name: &String| client.ring().buckets.iter().any(|(known, _)| known == name);
     let mut unknown = Vec::from_iter(names);
-    unknown.retain(|name| database_of(name.as_bytes()).is_some_and(|database| database > 0) && !is_known(name));
+    unknown.retain(|name| database_number(name.as_bytes()).is_some() && !is_known(name));
     if unknown.is_empty() {
         return Ok(());
     }

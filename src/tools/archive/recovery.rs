@@ -17,7 +17,7 @@ use kv_backup::staging::Staging;
 use kv_backup::stored::StoredBackup;
 use kv_cli_runtime::page_file::describe_temporary_error;
 use kv_cli_runtime::{CliError, Interrupt, Progress, note, now_ms};
-use kv_core::database::database_of;
+use kv_core::bucket::Buckets;
 use kv_node::groups::BackupSource;
 use kv_storage::Engine;
 use kv_storage::fjall::{FjallEngine, Settings};
@@ -235,8 +235,10 @@ impl Recovery<'_> {
                 }
             }
         }
-        let configured = index.catalog_at(time_ms).into_iter().flat_map(|catalog| &catalog.manifest.buckets);
-        let mut ordinary = configured.filter(|(name, it)| !it.transactions && database_of(name.as_bytes()).is_some());
+        let configured = index.catalog_at(time_ms).map(|catalog| catalog.manifest.buckets.clone());
+        let buckets = Buckets::resolve(configured.unwrap_or_default());
+        let is_database = |name: &str| buckets.database_of(name.as_bytes()).is_some();
+        let mut ordinary = buckets.configured().iter().filter(|(name, it)| !it.transactions && is_database(name));
         if let Some((name, _)) = ordinary.next().filter(|_| self.bucket.is_none()) {
             note(format_args!(
                 "note: databases that are not transactional, such as {name}, are only in the backups; after a \

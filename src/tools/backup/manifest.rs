@@ -8,6 +8,7 @@ use kv_client::Backup;
 use kv_core::bucket::{BucketMap, BucketSettings};
 use kv_core::collection::patch::Segment;
 use kv_core::collection::{Collection, value_of};
+use kv_core::database::DatabaseZero;
 use kv_core::id::{ClusterId, NodeId, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::version::Object;
@@ -226,6 +227,10 @@ impl Manifest {
             manifest.gaps = manifest.infer_gaps();
         }
         if is_consistent && manifest.partitions > 0 { Ok(manifest) } else { Err(format!("{MANIFEST} is corrupt")) }
+    }
+
+    pub fn database_zero(&self) -> DatabaseZero {
+        self.buckets.get(DEFAULT_BUCKET).map(|default| default.database_zero).unwrap_or_default()
     }
 
     /// The gaps of a backup from release 0.1.4 or earlier, which recorded only their causes.

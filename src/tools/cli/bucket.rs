@@ -8,13 +8,13 @@ use kv_cli_runtime::{CliError, Exit, Name, note};
 use kv_client::{Client, ClientError};
 use kv_core::bucket::{BucketSettings, Buckets, PROPERTIES, Property};
 use kv_core::compat::is_extension;
-use kv_core::database::{MISTAKEN_BUCKET, MISTAKEN_BUCKET_NOTE};
 use kv_core::id::Epoch;
 use kv_core::shard::SHARDS_MAX;
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
+use crate::databases::{self, note_if_mistaken};
 use crate::options::name;
 use crate::output::Output;
 use crate::resharding::Growth;
@@ -41,7 +41,8 @@ impl Bucket {
 }
 
 const LIST_HELP: &str = "\
-Values in parentheses are built-in defaults. Buckets that are not listed use the properties of the bucket `default`.
+Values in parentheses are built-in defaults. Buckets that are not listed use the properties of the bucket `default`,
+except that an unused Redis database is transactional. `kv-cli bucket get default` shows the properties of all databases.
 Further columns, such as max_bytes, appear once a bucket sets them.
 
 Examples:
@@ -72,15 +73,25 @@ impl List {
         let (report, all) = read(&client).await?;
         let buckets = all.configured().keys().map(|name| (name, all.settings(name.as_bytes())));
         if output.is_json() {
-            let buckets = serde_json::Map::from_iter(buckets.map(|(name, bucket)| (name.clone(), json!(bucket))));
+            let describe = |(name, bucket): (&String, &BucketSettings)| {
+                let mut properties = json!(bucket);
+                properties["database"] = json!(all.database_of(name.as_bytes()));
+                (name.clone(), properties)
+            };
+            let buckets = serde_json::Map::from_iter(buckets.map(describe));
             let epoch = report.epoch.to_string();
             output.json(&json!({ "epoch": epoch, "replication": report.replication, "buckets": buckets }));
             return Ok(Exit::Done);
         }
         output.line(format_args!("ring epoch {}, replication {}", report.epoch, report.replication));
+        output.line(databases::describe(all.database_zero()));
         output.line("");
-        let mut table = Table::new(["BUCKET"]);
-        let is_used = |property: &Property| buckets.clone().any(|(_, bucket)| property.is_set(bucket));
+        let mut table = Table::new(["BUCKET", "DATABASE"]);
+        // Every new cluster sets these two, so their columns would only widen the table.
+        let is_used = |property: &Property| {
+            !matches!(property.name, "database_zero" | "databases_on_demand")
+                && buckets.clone().any(|(_, bucket)| property.is_set(bucket))
+        };
         let columns = Vec::from_iter(PROPERTIES.iter().filter(|property| !is_extension(property) || is_used(property)));
         for Property { name, .. } in &columns {
             table.add_column(&name.to_uppercase().replace('_', " "), OPTIONAL.iter().position(|other| other == name));
@@ -90,7 +101,8 @@ impl List {
                 value if property.is_set(bucket) => value,
                 value => format!("({value})"),
             });
-            table.row([Name::new(name.as_str()).to_string()].into_iter().chain(cells));
+            let database = all.database_of(name.as_bytes()).map_or("-".into(), |number| number.to_string());
+            table.row([Name::new(name.as_str()).to_string(), database].into_iter().chain(cells));
         }
         output.table(&table);
         Ok(Exit::Done)
@@ -115,9 +127,11 @@ impl Get {
     async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let client = connection.connect(None).await?;
         let (report, all) = read(&client).await?;
-        note_if_mistaken(Some(&self.name));
+        note_if_mistaken(&client, Some(&self.name)).await;
         let own = report.buckets.iter().any(|(name, _)| Some(name.as_str()) == self.name.as_text());
-        if !own && !output.is_json() {
+        if all.is_unused_database(self.name.as_ref()) && !output.is_json() {
+            output.line(format_args!("bucket {} is a Redis database that its first write will create", self.name));
+        } else if !own && !output.is_json() {
             output.line(format_args!("bucket {} has no properties of its own; it uses those of default", self.name));
         }
         print(&self.name, own, &all, report.replication, report.epoch, output);
@@ -144,9 +158,10 @@ Examples:
   kv-cli bucket set carts r=one w=all
   kv-cli bucket set accounts pr=quorum pw=quorum sloppy=false
   kv-cli bucket set carts collections=merge
-  kv-cli bucket set db2 transactions=true
-  kv-cli bucket set db3 transactions=true max_bytes=100MiB eviction=lru
-  kv-cli bucket set db4 transactions=true shards=18
+  kv-cli bucket set jobs transactions=true
+  kv-cli bucket set db2 transactions=false
+  kv-cli bucket set db3 max_bytes=100MiB eviction=lru
+  kv-cli bucket set db4 shards=18
   kv-cli bucket set cache n=1 conflict=lww";
 
 /// Set a bucket's properties
@@ -172,7 +187,7 @@ impl Set {
                 "properties can be set only on buckets with UTF-8 names; other buckets use the properties of default";
             return Err(CliError::Usage(reason.into()));
         };
-        note_if_mistaken(Some(&name));
+        note_if_mistaken(&client, Some(&name)).await;
         let Some(shards) = reshard(&client, &name, &self.properties, self.force, output).await? else {
             return set(&client, &name, self.properties, output).await.map(|()| Exit::Done);
         };
@@ -239,13 +254,6 @@ async fn reshard(
     let began = if let Some(began) = running { began } else { growth.start(output).await? };
     growth.watch(began).await?;
     Ok(Some(count))
-}
-
-/// Corrects a likely mistake in the name of a bucket.
-pub fn note_if_mistaken(bucket: Option<&(impl AsRef<[u8]> + ?Sized)>) {
-    if bucket.is_some_and(|bucket| bucket.as_ref() == MISTAKEN_BUCKET.as_bytes()) {
-        note(format_args!("warning: {MISTAKEN_BUCKET_NOTE}"));
-    }
 }
 
 /// Parses `property=value`. The node reports unknown names and values, because it may have a later release.

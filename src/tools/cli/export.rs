@@ -9,7 +9,6 @@ use clap::{Args, ValueEnum};
 use kv_backup::staging::{Staging, create_private};
 use kv_backup::stored::StoredBackup;
 use kv_cli_runtime::{CliError, Exit, Interrupt, Name, Progress, note};
-use kv_core::database::MISTAKEN_BUCKET;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_import::export::Origin;
 use kv_import::export::json::write_lines;
@@ -18,6 +17,7 @@ use kv_import::export::source::Source;
 use kv_rdb::Version;
 
 use crate::connection::ConnectOptions;
+use crate::databases::note_if_mistaken;
 use crate::options::{KeyOption, TimeOptions, name, path};
 
 const RDB_VERSIONS: [&str; 6] = ["9", "10", "11", "12", "14", "80"];
@@ -138,7 +138,9 @@ impl Export {
         if format == Format::Rdb {
             return self.write_rdb(origin, target, interrupt).await;
         }
-        let mut source = Source::open(origin.await?, bucket.clone().into(), self.prefix.clone().into()).await?;
+        let origin = origin.await?;
+        self.note_database_zero(&origin).await;
+        let mut source = Source::open(origin, bucket.clone().into(), self.prefix.clone().into()).await?;
         let mut progress = Progress::of_partitions();
         loop {
             let page = match interrupt.cancels(source.next_page()).await.inspect_err(|_| progress.end()) {
@@ -176,6 +178,7 @@ impl Export {
         let mut progress = Progress::of_partitions();
         let encode = async {
             let origin = origin.await?;
+            self.note_database_zero(&origin).await;
             let version = self.rdb_version.map(Version);
             let export = RdbExport { origin, bucket: self.bucket.as_ref(), prefix: self.prefix.as_ref(), version };
             export.encode(&mut progress).await
@@ -200,6 +203,12 @@ impl Export {
         Ok(if body.lacks_siblings { Exit::Usage } else { Exit::Done })
     }
 
+    async fn note_database_zero(&self, origin: &Origin<'_>) {
+        if let Origin::Cluster(client) = origin {
+            note_if_mistaken(client, self.bucket.as_ref()).await;
+        }
+    }
+
     /// Buckets need not be created, so only an empty result reveals a wrong name, prefix or cluster.
     fn check_has_keys(&self, progress: &Progress) -> Result<(), CliError> {
         if progress.keys() > 0 || self.allow_empty {
@@ -211,9 +220,6 @@ impl Export {
         }
         if let Some(bucket) = &self.bucket {
             finding += &format!(" in bucket {}", bucket.argument());
-            if bucket.as_ref() == MISTAKEN_BUCKET.as_bytes() {
-                return Err(CliError::Usage(format!("{finding}; Redis database 0 is the bucket `{DEFAULT_BUCKET}`")));
-            }
         }
         if !is_standard(&self.output) && fs::metadata(&self.output).is_ok_and(|it| it.is_file() && it.len() > 0) {
             let reason = format!("not replaced, because the export {finding}; add --allow-empty if that is expected");

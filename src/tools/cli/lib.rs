@@ -19,6 +19,7 @@ mod confirm;
 mod connection;
 mod coord;
 mod data_types;
+mod databases;
 mod delete;
 mod export;
 mod groups;

@@ -24,8 +24,8 @@ use kv_import::writer::WriteOptions;
 use serde_json::json;
 
 use self::checks::check_buckets;
-use crate::bucket::note_if_mistaken;
 use crate::connection::ConnectOptions;
+use crate::databases::note_if_mistaken;
 use crate::options::{KeyOption, TimeOptions, name, path};
 use crate::output::Output;
 
@@ -106,7 +106,6 @@ pub struct Restore {
 
 impl Restore {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
-        note_if_mistaken(self.into.as_ref());
         if self.check && self.bucket.is_some() && !self.time.is_set() {
             return Err(CliError::Usage(
                 "--check cannot be used with --bucket, except with --at or --before-flush".into(),
@@ -220,6 +219,7 @@ impl Restore {
         let target = self.into.as_ref().unwrap_or(source);
         let restore = BucketRestore { backup, source, target, skip_existing, drop_siblings };
         let client = connection.connect(None).await?;
+        note_if_mistaken(&client, self.into.as_ref()).await;
         let mut interrupt = Interrupt::listen()?;
         let (settings, keys) = restore.prepare(&client, &mut interrupt).await?;
         // A new client knows the new bucket properties.
@@ -288,7 +288,7 @@ impl Restore {
         };
         let plan = match self.data_only {
             true => buckets::Plan::default(),
-            false => current.plan(client, manifest, policy, interrupt).await?,
+            false => current.plan(client, backup, policy, interrupt).await?,
         };
         check_buckets(backup, current.after(&plan), self.drop_siblings, interrupt).await?;
         plan.apply(client, &current, &mut report, interrupt).await?;

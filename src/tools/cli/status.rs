@@ -70,7 +70,7 @@ impl Status {
         let running = Vec::from_iter(statuses(&reports));
         let best_connected =
             running.iter().min_by_key(|status| (!status.leased, status.peers.iter().filter(|peer| !peer.up).count()));
-        let (listeners, service, backup, archives, impaired, links, indexes, mut problems) = tokio::join!(
+        let (listeners, service, backup, archives, impaired, links, indexes, zero, mut problems) = tokio::join!(
             Listeners::ask(&client, up.iter().copied()),
             service(&client, &up),
             last_backup(&client),
@@ -78,6 +78,7 @@ impl Status {
             impairments::ask(&client, up.clone()),
             impairments::broken_links(&client, &running),
             indexes::reports(&client, best_connected.map(|status| status.node)),
+            kv_admin::buckets::database_zero(&client),
             recovery::problems(&client, best_connected.map(|status| status.node))
         );
         if let Some(problems) = &mut problems {
@@ -100,7 +101,7 @@ impl Status {
                 "impaired_nodes": impaired, "shards": shards, "recovery": problems, "indexes": indexes,
                 "non_atomic_transactions": groups::non_atomic(&stats), "internal_errors": internal_errors::find(&stats),
                 "last_backup": backup.flatten().map(|last| json!({ "taken_ms": last.taken_ms, "age_s": age_s(last) })),
-                "archives": archives, "reshardings": reshardings,
+                "archives": archives, "reshardings": reshardings, "database_zero": zero.ok(),
             }));
             return Ok(Exit::Done);
         }
@@ -110,6 +111,9 @@ impl Status {
             None => String::new(),
         };
         output.line(format_args!("cluster {}, ring epoch {}{backup}", ring.cluster, ring.ring.epoch));
+        if let Ok(zero) = zero {
+            output.line(crate::databases::describe(zero));
+        }
         for ArchiveReport { place, window, age_s, length_s } in &archives {
             let age = uptime(*age_s);
             match window.from_ms {

@@ -9,8 +9,8 @@ use kv_core::access::{Grant, Right, Scope, UserChange};
 use kv_wire::access::{Secret, UserReport, UsersReport};
 use serde_json::json;
 
-use crate::bucket::note_if_mistaken;
 use crate::connection::ConnectOptions;
+use crate::databases::note_if_mistaken;
 use crate::options::name;
 use crate::output::Output;
 use crate::password;
@@ -105,7 +105,6 @@ impl Rights {
                 "note: * is not a wildcard here; a prefix does not need one, and omitting --bucket selects all buckets",
             );
         }
-        note_if_mistaken(self.bucket.as_ref());
         let scope = Scope { bucket: self.bucket.clone().map(Into::into), prefix: self.prefix.clone().map(Into::into) };
         self.rights.concat().into_iter().map(|right| Grant { scope: scope.clone(), right }).collect()
     }
@@ -120,6 +119,9 @@ impl User {
             _ => None,
         };
         let client = connection.connect(None).await?;
+        if let User::Grant(rights) = &self {
+            note_if_mistaken(&client, rights.bucket.as_ref()).await;
+        }
         let cli = format!("kv-cli{} user", connection.as_arguments(None));
         let mut secret = None;
         let new_hash = || password.unwrap_or_else(|| secret.insert(Secret::draw()).digest());

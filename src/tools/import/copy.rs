@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use kv_admin::buckets::is_empty;
 use kv_cli_runtime::{CliError, CliFuture, Exit, Interrupt, Name, Progress, count, note};
 use kv_client::ClientError;
-use kv_core::database::database_of;
+use kv_core::database::database_number;
 use kv_core::key::Key;
 use serde_json::json;
 
@@ -121,7 +121,7 @@ pub fn copy<'a>(
 }
 
 pub fn failure_json(key: &Key, reason: &str) -> serde_json::Value {
-    json!({ "database": database_of(&key.bucket), "key": Name::new(&key.name[..]).as_json(), "reason": reason })
+    json!({ "database": database_number(&key.bucket), "key": Name::new(&key.name[..]).as_json(), "reason": reason })
 }
 
 impl CopyReport {

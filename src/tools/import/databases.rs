@@ -1,7 +1,7 @@
 //! The buckets that the Redis API uses for its databases.
 
 use kv_cli_runtime::Name;
-use kv_core::database::database_of;
+use kv_core::database::database_number;
 use kv_core::key::Key;
 
 /// The default of `resp.databases`.
@@ -9,7 +9,7 @@ pub const DATABASES: u32 = 16;
 
 pub fn describe(key: &Key) -> String {
     let name = Name::new(&key.name[..]).argument();
-    match database_of(&key.bucket) {
+    match database_number(&key.bucket) {
         Some(database) => format!("{name} in database {database}"),
         None => format!("{name} in bucket {}", Name::new(&key.bucket[..]).argument()),
     }

@@ -5,14 +5,17 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kv_cli_runtime::CliError;
 use kv_client::{Client, ClientError};
-use kv_core::database::{bucket_of, database_of};
+use kv_core::database::DatabaseZero;
 use kv_core::key::Key;
 use kv_wire::capabilities::Capabilities;
 
 use crate::databases::DATABASES;
 
-#[derive(Clone)]
+/// The default imports all databases into a new `kv-server redis`.
+#[derive(Clone, Default)]
 pub struct Mapping {
+    /// That of the target cluster.
+    pub zero: DatabaseZero,
     pub database: Option<u32>,
     /// Replaces the usual bucket of `database`, or of database 0.
     pub bucket: Option<String>,
@@ -40,7 +43,7 @@ impl Mapping {
     }
 
     pub fn bucket_of(&self, database: u32) -> String {
-        self.bucket.clone().unwrap_or_else(|| bucket_of(database))
+        self.bucket.clone().unwrap_or_else(|| self.zero.bucket_of(database))
     }
 
     pub fn key_of(&self, database: u32, name: impl Into<Bytes>) -> Key {
@@ -51,7 +54,7 @@ impl Mapping {
     pub fn database_of(&self, bucket: &[u8]) -> Option<u32> {
         match &self.bucket {
             Some(chosen) => self.only().filter(|_| chosen.as_bytes() == bucket),
-            None => database_of(bucket).filter(|database| self.includes(*database)),
+            None => self.zero.database_of(bucket).filter(|database| self.includes(*database)),
         }
     }
 

@@ -231,7 +231,7 @@ impl RequestSlot {
             replicas: if exceeds_majority { sizes.needed } else { 0 },
             // Only the leader can track a read for a client's cache.
             may_be_stale: sizes.needed == 1 && sizes.n > 1 && !sizes.is_strict() && request.tracker.is_none(),
-            has_read_lease: bucket.read_lease,
+            has_read_lease: view.has_read_lease(bucket),
         })
     }
 

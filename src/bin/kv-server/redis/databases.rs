@@ -52,6 +52,10 @@ pub async fn ensure(database: u32, node: &NodeHandle) -> Result<()> {
     kv_redis::memory::create_database(node, database).await.map_err(|error| error.to_string())
 }
 
+fn bucket_of(node: &NodeHandle, database: u32) -> String {
+    node.ring.load().buckets.database_zero().bucket_of(database)
+}
+
 fn is_shared(node: &NodeHandle) -> bool {
     node.ring.load().buckets.databases().databases_on_demand > 0
 }

@@ -1,11 +1,8 @@
 //! The directives about the size of the data.
 
-use kv_config::TRANSACTIONAL_DATABASES_MAX;
 use kv_core::bucket::MemoryPolicy;
 use kv_core::database::DATABASES_MAX;
-use kv_redis::Behavior;
 use kv_redis::memory::parse_size;
-use toml::toml;
 
 use super::Result;
 use super::options::number;
@@ -49,13 +46,5 @@ impl Options {
 pub fn configure_files(options: &super::Options, node: &mut toml::Table, cluster: Option<&mut toml::Table>) {
     node.insert("resp".into(), toml::Table::from_iter([("databases".into(), options.memory.databases.into())]).into());
     let Some(cluster) = cluster else { return };
-    if options.behavior == Behavior::Redis {
-        // All possible databases, so that a later change of the directive needs no check of their buckets.
-        let buckets = toml! {
-            default = { transactions = true, read_lease = true, databases_on_demand = (DATABASES_MAX) }
-        };
-        cluster.insert("buckets".into(), buckets.into());
-    } else if options.memory.databases <= TRANSACTIONAL_DATABASES_MAX {
-        cluster.insert("transactional_databases".into(), true.into());
-    }
+    cluster.insert("transactional_databases".into(), true.into());
 }

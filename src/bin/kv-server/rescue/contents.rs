@@ -13,8 +13,10 @@ use kv_coordination::Membership;
 use kv_coordination::nookeeper::store::read_tree;
 use kv_coordination::registry::{decode_membership, offline};
 use kv_core::bucket::{BucketSettings, Buckets};
+use kv_core::database::DatabaseZero;
 use kv_core::group::Phase;
 use kv_core::id::NodeId;
+use kv_core::key::DEFAULT_BUCKET;
 use kv_node::backup::rescue::StoredObjects;
 use kv_node::groups::BackupSource;
 use kv_storage::directory::stopped::StoppedDirectory;
@@ -190,6 +192,9 @@ fn add_shards(database: &DamagedDatabase, buckets: &Buckets, contents: &mut Cont
         };
         add_gap(&mut contents.manifest, &name, reason.into());
         contents.manifest.buckets.entry(name.clone()).or_default().transactions = true;
+        if name == DatabaseZero::Db0.bucket() && buckets.configured().is_empty() {
+            contents.manifest.buckets.entry(DEFAULT_BUCKET.into()).or_default().database_zero = DatabaseZero::Db0;
+        }
         shards.push((name, shard));
     }
 

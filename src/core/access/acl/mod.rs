@@ -14,7 +14,7 @@ pub use rules::{Parser, RuleError};
 use serde::{Deserialize, Serialize};
 
 use super::{Denied, Digest, Grant, Grants, Need, Right, Scope};
-use crate::database::database_of;
+use crate::database::DatabaseZero;
 use crate::id::NodeId;
 
 /// The user of the Redis clients that name none.
@@ -207,11 +207,11 @@ impl AclUser {
 }
 
 /// Whether ACL rules can meet the need. They say nothing about other buckets, or about the cluster.
-pub fn within_databases(need: Need) -> bool {
+pub fn within_databases(need: Need, zero: DatabaseZero) -> bool {
     match need {
         Need::Login | Need::Buckets => true,
         Need::Key(_, bucket, _) | Need::Bucket(_, bucket) | Need::Listing(bucket, _) | Need::Properties(bucket) => {
-            database_of(bucket).is_some()
+            zero.database_of(bucket).is_some()
         }
         Need::All(_) | Need::Progress => false,
     }

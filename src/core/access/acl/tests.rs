@@ -41,7 +41,7 @@ fn other_apis_admit_only_a_user_without_rules_on_commands() {
         assert!(grants(line).is_err(), "{line}");
     }
     let grants = grants("u on >a %R~x* +@all").unwrap();
-    let meets = |need| within_databases(need) && grants.meet(need);
+    let meets = |need| within_databases(need, DatabaseZero::Default) && grants.meet(need);
     assert!(meets(Need::Key(Right::Read, b"db1", b"x1")));
     assert!(!meets(Need::Key(Right::Write, b"db1", b"x1")));
     assert!(!meets(Need::Key(Right::Read, b"db1", b"y")));

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kv_core::access::{Grants, Need, Right};
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::collection::{self, Kind};
+use kv_core::database::database_number;
 use kv_core::id::Partition;
 use kv_core::listing::Cursor;
 use kv_resp::{Protocol, Reply};
@@ -21,8 +22,8 @@ use crate::error::{CommandError, CommandResult};
 use crate::semantics::events::overwrite_events;
 use crate::semantics::glob::{self, Pattern};
 use crate::semantics::{Entry, Record};
+use crate::store::ScanCursor;
 use crate::store::denials::Denials;
-use crate::store::{ScanCursor, bucket_of};
 
 /// Makes one `SCAN` of a sparse database return promptly.
 const SCAN_PAGES_MAX: usize = 1024;
@@ -193,7 +194,7 @@ pub fn copy(arguments: &mut Arguments, database: &mut Database) -> CommandResult
     let (source, destination) = (arguments.bytes()?, arguments.bytes()?);
     let (existing, number) =
         parse_copy(arguments, |arguments| Ok(arguments.integer()?.try_into().unwrap_or(u32::MAX)))?;
-    if number.is_some_and(|number| bucket_of(number) != database.settings.bucket) {
+    if number.is_some_and(|number| Some(number) != database_number(&database.settings.bucket)) {
         return Err(CommandError::other("a script cannot copy to another database"));
     }
     database.require_key(Right::Read, source)?;

@@ -4,7 +4,6 @@
 //! as replicas, so that clients know them when a leader fails. Otherwise slots only spread the clients over the nodes.
 
 use kv_core::id::StoreId;
-use kv_core::key::DEFAULT_BUCKET;
 use kv_core::shard::{SLOTS, SlotRange, hash_slot};
 use kv_core::sort::ColdSort;
 use kv_core::sync::lock;
@@ -113,7 +112,7 @@ pub fn replicas(arguments: &mut Arguments, session: &Session) -> CommandResult<T
 pub fn info(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
     describe_shards(session, |shards, own| {
         let own_shard = shards.iter().find(|shard| shard.nodes.iter().any(|node| node.store == own.start.store));
-        let failed = own.redis.groups.get().map_or(0, |groups| groups.failed_slots(DEFAULT_BUCKET.as_bytes()));
+        let failed = own.redis.groups.get().map_or(0, |groups| groups.failed_slots(own.ring.load().database_zero()));
         let served = usize::from(SLOTS) - failed;
         // As with `cluster-require-full-coverage no`. ioredis does not connect to a cluster whose state is `fail`.
         let state = if served == 0 { "fail" } else { "ok" };
@@ -131,7 +130,7 @@ pub fn info(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
 
 pub fn myshardid(_: &mut Arguments, session: &mut Session) -> CommandResult {
     let node = session.node();
-    let id = if node.has_single_shard() { node.cluster.0 } else { node.start.store.0 };
+    let id = if node.has_single_primary() { node.cluster.0 } else { node.start.store.0 };
     Ok(Reply::text(format!("{id:040x}")))
 }
 

@@ -147,15 +147,15 @@ fn set_events(session: &Session, value: &str) -> CommandResult<Change> {
     let filter = EventFilter::parse(value.as_bytes()).ok_or_else(error)?;
     let client = session.client.clone();
     let database = session.database;
-    if client.shares_configuration() {
+    if !filter.is_empty() {
+        client.require_transactional("keyspace notification")?;
+    }
+    if client.channel.shared.standalone.is_none() || client.shares_configuration() {
         return Ok(Box::pin(async move {
             let result = set_all_notifications(client.node(), filter).await.map_err(CommandError::from);
             client.caller.changed(&format!("{EVENTS}={filter}"), &result);
             result
         }));
-    }
-    if !filter.is_empty() {
-        client.require_transactional("keyspace notification")?;
     }
     Ok(Box::pin(async move {
         let result = event_filter(&client, Some(filter.to_string().into())).await;
@@ -182,7 +182,7 @@ fn set_slow_entries(session: &Session, value: &str) -> CommandResult<Change> {
     }))
 }
 
-/// Sets `notify-keyspace-events` of the databases that are created on demand, whether they are in use or not.
+/// Sets `notify-keyspace-events` of all transactional databases, whether they are in use or not.
 pub async fn set_all_notifications(node: &NodeHandle, filter: EventFilter) -> Result<(), Failure> {
     // The initial value goes first, so that a database which is created meanwhile gets it too.
     let initial = if filter.is_empty() { "none".into() } else { filter.to_string() };
@@ -201,7 +201,7 @@ pub async fn set_all_notifications(node: &NodeHandle, filter: EventFilter) -> Re
 pub async fn set_notifications(node: &NodeHandle, database: u32, filter: EventFilter) -> Result<(), Failure> {
     let mut step = BytesMut::new();
     put_words(&mut step, StepKind::EventFilter, Protocol::Resp2, &[filter.to_string().into()]);
-    for group in Transactions::of(node)?.shards(&bucket_of(database))? {
+    for group in Transactions::of(node)?.shards(&bucket_of(node, database))? {
         let request = LeaderRequest::new(Language::Redis, Bytes::new(), step.clone().freeze());
         let options = &Options::default();
         group

@@ -172,9 +172,9 @@ pub fn select(arguments: &mut Arguments, session: &mut Session) -> CommandResult
     if session
         .tracking
         .as_ref()
-        .is_some_and(|tracking| tracking.feeds.iter().all(|feed| feed.bucket != bucket_of(database)))
+        .is_some_and(|tracking| tracking.feeds.iter().all(|feed| feed.bucket != bucket_of(session.node(), database)))
     {
-        return Err(needs_one_order("client-side caching", &bucket_of(database)));
+        return Err(needs_one_order("client-side caching", &bucket_of(session.node(), database)));
     }
     session.select(database);
     Ok(Reply::OK)

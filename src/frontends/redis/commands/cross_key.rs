@@ -52,7 +52,7 @@ pub fn rename(arguments: &mut Arguments, session: &Session, existing: Existing) 
 pub fn move_key(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let client = session.client.clone();
     let source = client.key(arguments.bytes()?.clone());
-    let destination = Key { bucket: bucket_of(parse_database(arguments, session)?), ..source.clone() };
+    let destination = Key { bucket: bucket_of(session.node(), parse_database(arguments, session)?), ..source.clone() };
     client.require(&[Right::Read, Right::Write], &destination)?;
     if source == destination {
         return Err(CommandError::other("source and destination objects are the same"));
@@ -133,7 +133,7 @@ pub fn copy(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
     let client = session.client.clone();
     let [source, mut destination] = [arguments.bytes()?, arguments.bytes()?].map(|name| client.key(name.clone()));
     let (existing, database) = parse_copy(arguments, |arguments| parse_database(arguments, session))?;
-    destination.bucket = database.map_or(destination.bucket, bucket_of);
+    destination.bucket = database.map_or(destination.bucket, |number| bucket_of(session.node(), number));
     client.require(&[Right::Read], &source)?;
     client.require(&[Right::Write], &destination)?;
     if existing == Existing::Keep {

@@ -99,7 +99,7 @@ fn totals(client: &Client) -> [(&'static str, u64); 9] {
 async fn transactions_section(node: &NodeHandle) -> String {
     let reports = node.group_reports().await;
     let lines = (0..node.config.node.resp.databases).filter_map(|database| {
-        let bucket = bucket_of(database);
+        let bucket = bucket_of(node, database);
         let GroupReport { leader, term, voters, lag, keys, .. } =
             reports.iter().find(|report| report.bucket == bucket)?;
         let leader = leader.unwrap_or_default();
@@ -118,7 +118,7 @@ async fn keyspace_section(node: &NodeHandle, age_max: Duration) -> String {
         }
     };
     let lines = (0..node.config.node.resp.databases).filter_map(|database| {
-        let count = buckets.get(&bucket_of(database)).filter(|count| count.keys > 0)?;
+        let count = buckets.get(&bucket_of(node, database)).filter(|count| count.keys > 0)?;
         Some(format!("db{database}:keys={},expires={},avg_ttl=0\r\n", count.keys, count.expiring))
     });
     format!("# Keyspace\r\n{}", String::from_iter(lines))

@@ -180,18 +180,19 @@ pub(super) fn parse_flush(arguments: &mut Arguments) -> CommandResult<()> {
 fn flush(arguments: &mut Arguments, session: &Session, databases: std::ops::Range<u32>) -> CommandResult<Task> {
     parse_flush(arguments)?;
     let mut client = Client::clone(&session.client);
-    for bucket in databases.clone().map(bucket_of) {
-        client.caller.may(Need::Bucket(Right::Write, &bucket))?;
-        client.caller.may(Need::Bucket(Right::Read, &bucket))?;
+    let mut buckets = Vec::from_iter(databases.map(|database| bucket_of(session.node(), database)));
+    for bucket in &buckets {
+        client.caller.may(Need::Bucket(Right::Write, bucket))?;
+        client.caller.may(Need::Bucket(Right::Read, bucket))?;
     }
     let audit_record = format!("{} in database {}", arguments.command(), session.database);
     Ok(Task::new(Scope::AllKeys, async move {
         client.caller.began(&audit_record);
         let all = Transactions::of(client.node())?;
-        if databases.clone().any(|database| all.is_unused(&bucket_of(database))) {
+        if buckets.iter().any(|bucket| all.is_unused(bucket)) {
             all.sync_ring().await?;
         }
-        let mut buckets = Vec::from_iter(databases.map(bucket_of).filter(|bucket| !all.is_unused(bucket)));
+        buckets.retain(|bucket| !all.is_unused(bucket));
         // `restore --before-flush` matches the flushes of transactional buckets by their times, so the slow deletion of
         // an ordinary bucket must not run between them.
         buckets.sort_by_cached_key(|bucket| !client.node().ring.load().buckets.is_transactional(bucket));

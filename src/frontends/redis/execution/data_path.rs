@@ -52,7 +52,7 @@ impl DataPath {
     #[inline]
     pub fn destination(self, call: &Call, client: &Client) -> CommandResult<Destination> {
         match self {
-            DataPath::Ordinary => Ok(Destination::One(Shard::ONLY)),
+            DataPath::Ordinary => ordinary::planner::check_atomic(call, client).map(|()| Destination::One(Shard::ONLY)),
             DataPath::Transactional => destination(call, client),
         }
     }

@@ -8,7 +8,7 @@ use kv_core::access::{Denied, Need, Right};
 use kv_core::bucket::{Locality, OnSiblings, QuorumSize};
 use kv_core::collection::{Kind, PageError, is_marker, kind_of};
 use kv_core::id::NodeId;
-use kv_core::key::{DEFAULT_BUCKET, Key};
+use kv_core::key::Key;
 use kv_core::listing::Cursor;
 use kv_core::request::{Answer, Change, Condition, Edit, Edited, Failure, Operation, Options, Request, Setting, Value};
 use kv_node::NodeHandle;
@@ -77,10 +77,10 @@ impl Snapshot {
     }
 }
 
-pub fn bucket_of(database: u32) -> Bytes {
+pub fn bucket_of(node: &NodeHandle, database: u32) -> Bytes {
     match database {
-        0 => Bytes::from_static(DEFAULT_BUCKET.as_bytes()),
-        number => kv_core::database::bucket_of(number).into(),
+        0 => Bytes::from_static(node.ring.load().database_zero()),
+        number => format!("db{number}").into(),
     }
 }
 
@@ -173,12 +173,24 @@ impl Client {
         operation: impl Fn() -> Operation,
     ) -> impl Future<Output = Result<Answer, Failure>> {
         self.channel.send(&self.caller, route, self.hold, move || {
+            let operation = operation();
             let mut options = self.options.clone();
+            if !matches!(route, RequestOrder::Causal) && self.is_strict_in(&operation.key().bucket) {
+                options.strict = true;
+            }
             if self.is_watching {
                 options.set_locality(Locality::Cluster);
             }
-            Request { operation: operation(), options }
+            Request { operation, options }
         })
+    }
+
+    /// Whether commands use strict quorums although the connection has not asked for them. `KV.QUORUM` can override it.
+    #[inline]
+    pub fn is_strict_in(&self, bucket: &[u8]) -> bool {
+        self.node().is_strict_database(bucket)
+            && self.options.sloppy != Some(true)
+            && self.options.locality() != Some(Locality::Zone)
     }
 
     pub fn get(&self, key: &Key) -> impl Future<Output = Result<Snapshot, Failure>> {

@@ -111,7 +111,9 @@ impl Client {
     /// This client in each transactional database.
     pub fn in_transactional_databases(&self) -> impl Iterator<Item = Client> {
         let databases = 0..self.node().config.node.resp.databases;
-        databases.map(|number| Client { bucket: bucket_of(number), ..self.clone() }).filter(Client::is_transactional)
+        databases
+            .map(|number| Client { bucket: bucket_of(self.node(), number), ..self.clone() })
+            .filter(Client::is_transactional)
     }
 
     /// Those of the selected database.

@@ -1,11 +1,10 @@
 //! The size of the Redis databases, and their creation, for `kv-server redis` and its connections.
 
-use kv_core::database::{bucket_of, database_of};
 use kv_core::request::Failure;
 use kv_node::NodeHandle;
 use kv_transactions::Transactions;
 
-use super::Client;
+use super::{Client, bucket_of};
 
 /// A number with one of the units of `redis.conf`, in which `1kb` is 1024 bytes.
 pub fn parse_size(text: &str) -> Option<u64> {
@@ -45,7 +44,8 @@ pub struct Totals {
 pub async fn totals(node: &NodeHandle, is_included: impl Fn(&[u8]) -> bool) -> Totals {
     let mut totals = Totals::default();
     for report in node.group_reports().await {
-        if database_of(report.bucket.as_bytes()).is_some() && is_included(report.bucket.as_bytes()) {
+        let bucket = report.bucket.as_bytes();
+        if node.ring.load().buckets.database_of(bucket).is_some() && is_included(bucket) {
             totals.bytes += report.bytes;
             totals.expiring += report.expiring;
             totals.is_partial |= report.leader.is_none();
@@ -56,10 +56,11 @@ pub async fn totals(node: &NodeHandle, is_included: impl Fn(&[u8]) -> bool) -> T
 
 /// The databases that have a group, including those that a lower value of `databases` hides.
 pub fn databases_in_use(node: &NodeHandle) -> Vec<u32> {
-    node.ring.load().buckets.groups().keys().filter_map(|bucket| database_of(bucket.as_bytes())).collect()
+    let buckets = &node.ring.load().buckets;
+    buckets.groups().keys().filter_map(|bucket| buckets.database_of(bucket.as_bytes())).collect()
 }
 
 /// Does what the first write to a database would do.
 pub async fn create_database(node: &NodeHandle, database: u32) -> Result<(), Failure> {
-    Transactions::of(node)?.create_database(bucket_of(database).as_bytes()).await
+    Transactions::of(node)?.create_database(&bucket_of(node, database)).await
 }

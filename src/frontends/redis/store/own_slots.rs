@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::key::DEFAULT_BUCKET;
 use kv_core::shard::{SlotRange, hash_slot};
 use kv_core::sync::lock;
 use kv_node::redis::SlotMap;
@@ -39,7 +38,7 @@ impl SlotSet {
 
 impl Client {
     fn slot_map(&self) -> Option<Arc<SlotMap>> {
-        self.node().redis.discovery.slots.get().filter(|_| self.bucket == DEFAULT_BUCKET)
+        self.node().redis.discovery.slots.get().filter(|_| self.bucket == self.node().ring.load().database_zero())
     }
 
     pub fn counted_slots(&self) -> SlotSet {

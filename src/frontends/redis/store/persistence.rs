@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use kv_core::database::database_of;
 use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::runtime::env::Moment;
@@ -171,7 +170,7 @@ fn groups(node: &NodeHandle) -> Option<Vec<Arc<Group>>> {
     let transactions = Transactions::of(node).ok()?;
     let view = node.ring.load();
     let mut groups = vec![];
-    for name in view.buckets.configured().keys().filter(|name| database_of(name.as_bytes()).is_some()) {
+    for name in view.buckets.configured().keys().filter(|name| view.buckets.database_of(name.as_bytes()).is_some()) {
         groups.extend(transactions.shards(name.as_bytes()).ok()?);
     }
     Some(groups)

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use actix::prelude::*;
 use kv_config::Config;
+use kv_core::database::DatabaseZero;
 use kv_core::id::{ClusterId, NodeId, Start, StoreId};
 use kv_core::ring::Member;
 use kv_wire::message::{ReplicaError, ToReplica};
@@ -121,6 +122,12 @@ impl ConnectionPool {
     /// Opens links to new ring members and closes those to former ones.
     fn follow_ring(&mut self, ctx: &mut Context<Self>) {
         let view = self.parts.ring.load_full();
+        // An older node would serve another bucket as database 0, so it is refused before all members have started.
+        if let Some(redis) = &self.redis
+            && view.buckets.database_zero() == DatabaseZero::Db0
+        {
+            redis.gate.enable(Feature::Version10);
+        }
         // A replaced store has no node. Another store answers at its address.
         let served = |member: &&Member| member.node != NodeId::NONE;
         let is_member = |store: StoreId, peer: &Peer| {

@@ -231,10 +231,18 @@ impl Watcher {
                 drop(parts.last_known.save(membership, parts.users.load_full()));
                 self.published = Some(epoch);
             }
-            if !std::mem::replace(&mut self.compared, true) && !parts.config.node.joins() {
+            if !self.compared && !parts.config.node.joins() {
                 let cluster = &parts.config.cluster;
-                let differences = registry::differences_with(&view, cluster, &parts.env.settings().buckets_of(cluster));
+                let buckets = parts.env.settings().buckets_of(cluster);
+                let differences = registry::differences_with(&view, cluster, &buckets);
                 differences.iter().for_each(|told| log::warn!("{told}"));
+                match registry::store_ordinary_choices(session, &view, buckets).await {
+                    Err(Error::Invalid { reason }) => {
+                        log::error!("resp_strict=false holds only on this node: {reason}")
+                    }
+                    result => result?,
+                }
+                self.compared = true;
             }
             parts.listener.seen_with_overrides(&view, limits, cordons);
             if self.adopted != Some(epoch) && !mutant!(AcknowledgeWithWritesInFlight) {

@@ -14,7 +14,7 @@ use actix::prelude::*;
 use arc_swap::ArcSwap;
 use kv_coordination::Membership;
 use kv_core::id::Epoch;
-use kv_core::ring::{Ring, RingError};
+use kv_core::ring::RingError;
 use tokio::sync::oneshot;
 
 use crate::actors::replica::messages::Settle;
@@ -75,12 +75,12 @@ pub struct RingManager {
     published: RingSlot,
     followers: Vec<Follower>,
     /// Called with each ring before it is published.
-    tell: Box<dyn Fn(&Ring)>,
+    tell: Box<dyn Fn(&RingView)>,
 }
 
 impl RingManager {
     /// Sends the shared ring to `first` once there is one, and calls `tell` with every ring.
-    pub fn new(first: oneshot::Sender<SharedRing>, tell: impl Fn(&Ring) + 'static) -> RingManager {
+    pub fn new(first: oneshot::Sender<SharedRing>, tell: impl Fn(&RingView) + 'static) -> RingManager {
         RingManager { published: RingSlot::Empty(Some(first)), followers: vec![], tell: Box::new(tell) }
     }
 
@@ -94,7 +94,7 @@ impl RingManager {
         let tell = &self.tell;
         let make = || match RingManager::view(membership) {
             Ok(view) => {
-                tell(&view.ring);
+                tell(&view);
                 Ok(view)
             }
             Err(error) => Err(NotPublished::Impossible { epoch, error }),

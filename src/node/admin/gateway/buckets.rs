@@ -6,9 +6,8 @@ use std::time::Duration;
 use kv_coordination::api::Session;
 use kv_coordination::registry::compat::EXTENSIONS_PATH;
 use kv_coordination::registry::{self, View};
-use kv_core::bucket::{BucketSettings, PROPERTIES, PropertyChanges};
+use kv_core::bucket::{BucketSettings, Buckets, PROPERTIES, PropertyChanges};
 use kv_core::compat::{Bucket, is_extension};
-use kv_core::database::bucket_of;
 use kv_core::group::Phase;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::recovery::Availability;
@@ -57,21 +56,29 @@ impl Gateway {
             changes.add(name, value).map_err(|error| TreeFailure::Invalid { reason: error.to_string() })?;
         }
         self.check_supported(changes.values()).await?;
+        let before = self.view(session).await?.membership().buckets;
+        if before.database_of(bucket.as_bytes()).is_some() {
+            changes = changes.for_database();
+        }
         let transactions = changes.transactions();
         // The change would be reverted anyway, but it pauses the bucket's requests meanwhile.
         if transactions == Some(true) && is_ordinary(&self.view(session).await?, bucket) {
             self.check_empty(bucket).await?;
             check_sessions(&self.view(session).await?, bucket)?;
         }
-        if bucket == DEFAULT_BUCKET && changes.values().databases_on_demand > 0 {
-            Box::pin(self.add_databases(session, changes.values().databases_on_demand)).await?;
+        if bucket == DEFAULT_BUCKET {
+            Box::pin(self.add_databases(session, &before, &changes)).await?;
         }
         let set = registry::update_bucket(session, bucket, &changes).await;
         let set = set.map_err(|error| self.registry_failure(error))?;
         let (view, settings) = match transactions.or(changes.shards().map(|_| set.transactions)) {
-            Some(is_enabled) => {
-                let shards = if is_enabled { set.shards.into() } else { 0 };
-                (self.await_mode(session, bucket, shards).await?, set.with_transactions(is_enabled))
+            Some(true) => (self.await_mode(session, bucket, set.shards.into()).await?, set.with_transactions(true)),
+            Some(false) => {
+                self.await_mode(session, bucket, 0).await?;
+                // Only now can the bucket have the properties that exclude transactions.
+                let set = registry::update_bucket(session, bucket, &changes).await;
+                let set = set.map_err(|error| self.registry_failure(error))?;
+                (self.view(session).await?, set)
             }
             None => (self.view(session).await?, set),
         };
@@ -79,28 +86,37 @@ impl Gateway {
         Ok(TreeAnswer::BucketSet { epoch: view.ring.epoch, replication: view.cluster.replication, bucket })
     }
 
-    /// Raises `databases_on_demand`, unless that would hide the keys of an ordinary bucket.
-    async fn add_databases(&self, session: &dyn Session, count: u32) -> Result<(), TreeFailure> {
-        let view = self.view(session).await?;
-        let before = view.membership().buckets.databases().databases_on_demand;
-        let added = Vec::from_iter((before..count).map(bucket_of).filter(|name| !view.buckets.contains_key(name)));
+    /// Applies the changes that make more buckets transactional on demand, unless that would hide ordinary keys.
+    async fn add_databases(
+        &self,
+        session: &dyn Session,
+        buckets: &Buckets,
+        changes: &PropertyChanges,
+    ) -> Result<(), TreeFailure> {
+        let before = buckets.databases();
+        let after = changes.apply(before.clone(), before.transactions);
+        let mut added =
+            Vec::from_iter((0..after.databases_on_demand).map(|number| after.database_zero.bucket_of(number)));
+        added.retain(|name| !before.creates_on_demand(name.as_bytes()) && !buckets.configured().contains_key(name));
         let Some(first) = added.first() else { return Ok(()) };
-        check_sessions(&view, first)?;
+        check_sessions(&self.view(session).await?, first)?;
         let check_all = async || {
             for bucket in &added {
                 self.check_empty(bucket).await?;
             }
             Ok(())
         };
-        let set = async |count: u32| {
+        let set = async |settings: &BucketSettings| {
             let mut changes = PropertyChanges::default();
-            changes.add("databases_on_demand", &count.to_string()).expect("the count has been validated");
+            for property in PROPERTIES.iter().filter(|it| matches!(it.name, "databases_on_demand" | "database_zero")) {
+                changes.add(property.name, &property.get(settings)).expect("the value has been validated");
+            }
             registry::update_bucket(session, DEFAULT_BUCKET, &changes)
                 .await
                 .map_err(|error| self.registry_failure(error))
         };
         check_all().await?;
-        set(count).await?;
+        set(&after).await?;
         // A node accepts ordinary writes until it has seen the change, so the check must be repeated after that.
         let epoch = self.view(session).await?.ring.epoch;
         while self.view(session).await?.live.values().any(|node| node.epoch < Some(epoch)) {

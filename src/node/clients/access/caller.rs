@@ -7,6 +7,7 @@ use std::sync::{Arc, Once};
 use bytes::Bytes;
 use kv_core::access::acl::{AclUser, DEFAULT_USER, within_databases};
 use kv_core::access::{Denied, Digest, Grants, Need, Users, is_name};
+use kv_core::database::DatabaseZero;
 use kv_core::mutant;
 use kv_wire::access::{Login, Straggler, is_password_hash};
 use kv_wire::net::Stream;
@@ -255,7 +256,12 @@ impl Caller {
 
     fn meets(&self, need: Need) -> Result<bool, Denied> {
         let has_key_patterns = matches!(self.0.identity, Identity::Acl { .. }) && !self.is_redis_client();
-        self.with_grants(|grants| grants.meet(need) && (!has_key_patterns || within_databases(need)))
+        let is_in_scope = !has_key_patterns || within_databases(need, self.database_zero());
+        self.with_grants(|grants| is_in_scope && grants.meet(need))
+    }
+
+    pub(crate) fn database_zero(&self) -> DatabaseZero {
+        self.0.connection.guard.database_zero.borrow().unwrap_or_default()
     }
 
     /// The current grants, for another node to check. `None` if the caller is unrestricted.

@@ -34,6 +34,7 @@ pub use acl::UsersCache;
 pub use caller::{Caller, PortPolicy, REDIS_LISTENER};
 use kv_config::NodeConfig;
 use kv_core::access::Grants;
+use kv_core::database::DatabaseZero;
 use kv_wire::access::DoorsReport;
 use kv_wire::tls::Tls;
 use tokio::sync::watch;
@@ -48,6 +49,8 @@ use crate::stats::Stats;
 pub struct Guard {
     /// Published by the `MembershipWatcher`.
     pub(crate) users: SharedUsers,
+    /// That of the published ring, if there is one. It decides which bucket the ACL rules of Redis apply to.
+    pub database_zero: watch::Sender<Option<DatabaseZero>>,
     /// Has a receiver for each blocked command that was authorized under the current users.
     blocked: Mutex<watch::Sender<()>>,
     passwords: Arc<PasswordVerifier>,
@@ -70,6 +73,7 @@ impl Guard {
         Arc::new(Guard {
             passwords: Arc::new(PasswordVerifier::new(users.clone())),
             users,
+            database_zero: watch::Sender::default(),
             blocked: Mutex::default(),
             everything: Grants::all(),
             tls: config.tls.clone(),

@@ -22,6 +22,9 @@ pub struct Setup {
     pub coordination: String,
     /// The `[buckets]` tables.
     pub buckets: &'static str,
+    /// With the default, every Redis database is an ordinary bucket unless `buckets` says otherwise, and database 0 is
+    /// the bucket `default`. With `false`, the databases are those of any new cluster.
+    pub has_ordinary_databases: bool,
     /// Event loops on each node. With the default of two, a key can belong to another thread than the connection.
     pub arbiters: u16,
     /// The nodes' certificate file, in the cluster's directory.
@@ -48,6 +51,7 @@ impl Default for Setup {
             zones: &[],
             coordination: String::new(),
             buckets: "",
+            has_ordinary_databases: true,
             arbiters: 2,
             tls: None,
             sync: "always",
@@ -66,8 +70,9 @@ impl ProcessCluster {
         let mut cluster = ProcessCluster::open(directory.path());
         cluster._temporary = Some(directory);
         let replication = if setup.zones.is_empty() { setup.nodes.min(3) } else { setup.nodes };
+        let databases = if setup.has_ordinary_databases { "transactional_databases = false\n" } else { "" };
         let mut shared = format!(
-            "name = \"{CLUSTER_NAME}\"\npartitions = {}\nreplication = {replication}\n\
+            "name = \"{CLUSTER_NAME}\"\n{databases}partitions = {}\nreplication = {replication}\n\
              [coordination]\nbootstrap = true\n{}",
             setup.partitions, setup.coordination
         );

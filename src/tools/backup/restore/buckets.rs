@@ -2,7 +2,8 @@
 //!
 //! The backup's properties replace those that a new cluster got from its configuration file, but not those set later.
 //! They are adjusted where the cluster cannot provide them, or where they would lose data that it already has.
-//! A transactional bucket never becomes ordinary, and keeps its shards if it has several or is not empty.
+//! A transactional bucket that is in use never becomes ordinary, and keeps its shards if it has several or is not
+//! empty. The bucket that was Redis database 0 becomes that again, because its clients would not find their keys.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +15,17 @@ use kv_admin::tree::{BATCH, child};
 use kv_cli_runtime::{CliError, CliFuture, Interrupt, note};
 use kv_client::{Backup, Client};
 use kv_coordination::registry::{BUCKETS, BucketRecord, CLUSTER, ClusterRecord};
-use kv_core::bucket::{BucketMap, BucketSettings, Conflict, PROPERTIES, Property, QuorumSize};
+use kv_core::bucket::{BucketMap, BucketSettings, Buckets, Conflict, PROPERTIES, Property, QuorumSize};
+use kv_core::database::DatabaseZero;
 use kv_core::id::Epoch;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use percent_encoding::percent_decode_str;
 
-use super::scan::has_siblings;
-use super::{Policy, Report, propagation};
+use super::scan::{bucket_name, find, has_siblings};
+use super::{Policy, Report, propagation, refusal};
 use crate::manifest::Manifest;
+use crate::stored::StoredBackup;
 
 /// The epoch of the properties that come from the configuration file.
 const BOOTSTRAP: Epoch = Epoch { generation: 0, counter: 1 };
@@ -71,8 +74,55 @@ impl CurrentBuckets {
         Ok(CurrentBuckets { replication, settings, epochs, zones })
     }
 
-    /// Reads the cluster's keys only if a change could lose some of them.
     pub async fn plan(
+        &self,
+        client: &Client,
+        backup: &StoredBackup,
+        policy: Policy,
+        interrupt: &mut Interrupt,
+    ) -> Result<Plan, CliError> {
+        let zero = self.database_zero_for(client, backup, interrupt).await?;
+        let mut plan = self.plan_properties(client, &backup.manifest, policy, interrupt).await?;
+        if zero != self.get(DEFAULT_BUCKET).database_zero {
+            let planned = plan.changes.pop_if(|(name, _)| name == DEFAULT_BUCKET).map(|(_, settings)| settings);
+            let default = planned.unwrap_or_else(|| self.get(DEFAULT_BUCKET));
+            plan.changes.push((DEFAULT_BUCKET.into(), BucketSettings { database_zero: zero, ..default }));
+            plan.adjustments.push(format!("Redis database 0 becomes the bucket {}, as in the backup", zero.bucket()));
+        }
+        Ok(plan)
+    }
+
+    /// The bucket that database 0 must be after the restore. Fails if that would hide keys from Redis clients.
+    async fn database_zero_for(
+        &self,
+        client: &Client,
+        backup: &StoredBackup,
+        interrupt: &mut Interrupt,
+    ) -> Result<DatabaseZero, CliError> {
+        let own = self.get(DEFAULT_BUCKET).database_zero;
+        let wanted = backup.manifest.database_zero();
+        if own == wanted {
+            return Ok(own);
+        }
+        let source = Buckets::resolve(backup.manifest.buckets.clone());
+        let is_zero = |name: &[u8]| name == wanted.bucket().as_bytes();
+        if find(backup, &source, &is_zero, bucket_name, interrupt).await?.is_none() {
+            return Ok(own);
+        }
+        if is_empty(client, own.bucket().as_bytes()).await? {
+            return Ok(wanted);
+        }
+        let own = own.bucket();
+        let wanted = wanted.bucket();
+        Err(refusal(format!(
+            "Redis database 0 is the bucket {wanted} in the backup. In this cluster it is the bucket {own}, which has \
+             keys.\nTo add the backup's keys to it, use --bucket {wanted} --into {own}. To replace it for Redis clients, \
+             run `kv-cli bucket set default database_zero={wanted}` and restore again."
+        )))
+    }
+
+    /// Reads the cluster's keys only if a change could lose some of them.
+    async fn plan_properties(
         &self,
         client: &Client,
         manifest: &Manifest,
@@ -137,6 +187,10 @@ impl CurrentBuckets {
         self.settings.get(name).cloned().or_else(inherited).unwrap_or_default()
     }
 
+    fn is_unused_database(&self, name: &str) -> bool {
+        !self.settings.contains_key(name) && self.get(name).transactions
+    }
+
     fn plan_for(&self, backup: &BucketMap, policy: Policy, contents: &dyn Fn(&str) -> Contents) -> Plan {
         let mut plan = Plan::default();
         for (name, wanted) in backup {
@@ -145,10 +199,17 @@ impl CurrentBuckets {
                 Policy::Fill => self.epochs.get(name).is_some_and(|epoch| *epoch != BOOTSTRAP),
                 Policy::Overwrite => false,
             };
-            let mut fitted = fit(wanted, &self.get(name), self.replication, contents(name));
+            let mut current = self.get(name);
+            // An unused database can still take the kind that an operator has chosen for it.
+            if self.is_unused_database(name) && (wanted.excludes_transactions() || !wanted.resp_strict) {
+                current.transactions = false;
+            }
+            let mut fitted = fit(wanted, &current, self.replication, contents(name));
             fitted.leader_zone.take_if(|zone| !self.zones.contains(zone));
-            fitted.importer = self.get(name).importer;
-            fitted.databases_on_demand = self.get(name).databases_on_demand;
+            fitted.importer = current.importer;
+            fitted.databases_on_demand = current.databases_on_demand;
+            fitted.database_zero = current.database_zero;
+            fitted.resp_strict &= current.resp_strict;
             let is_current = self.settings.get(name) == Some(&fitted);
             if is_later {
                 plan.kept.extend((!is_current).then(|| name.clone()));
@@ -156,7 +217,7 @@ impl CurrentBuckets {
             }
             for (property, wanted, value) in wanted.differences(&fitted) {
                 let reason = match property.name {
-                    "transactions" | "databases_on_demand" => continue,
+                    "transactions" | "databases_on_demand" | "database_zero" | "resp_strict" => continue,
                     _ if !property.applies_to(&fitted) && fitted.transactions => "it is transactional",
                     _ if !property.applies_to(&fitted) => "it is not transactional",
                     "shards" => "the cluster has set that number",
@@ -224,17 +285,19 @@ impl Plan {
         // Nodes of older releases reject the later properties, so those are sent only if some bucket uses them.
         let all = || self.changes.iter().map(|(_, bucket)| bucket).chain(current.settings.values());
         let is_needed = |property: &&Property| property.since == 1 || all().any(|bucket| property.is_set(bucket));
-        let needed = Vec::from_iter(PROPERTIES.iter().filter(is_needed));
-        for (name, bucket) in self.changes {
+        for (name, bucket) in &self.changes {
             interrupt.check().await?;
-            let sent = needed.iter().filter(|property| property.name != "transactions" || bucket.transactions);
-            let properties = sent.map(|property| (property.name.into(), property.get(&bucket))).collect();
+            let sends_kind = bucket.transactions || current.is_unused_database(name);
+            let is_sent =
+                |property: &&Property| if property.name == "transactions" { sends_kind } else { is_needed(property) };
+            let sent = PROPERTIES.iter().filter(is_sent);
+            let properties = sent.map(|property| (property.name.into(), property.get(bucket))).collect();
             let set = TreeRequest::SetBucket { bucket: name.clone(), properties };
             let TreeAnswer::BucketSet { epoch, .. } = client.tree(set).await? else {
                 return Err(CliError::unexpected_response());
             };
             latest = epoch;
-            report.restored.buckets.push(name);
+            report.restored.buckets.push(name.clone());
         }
         if latest == BOOTSTRAP {
             Ok(())

@@ -23,9 +23,13 @@ pub fn find<'a>(
     interrupt: &'a mut Interrupt,
 ) -> CliFuture<'a, Option<String>> {
     Box::pin(async move {
-        let configured = backup.manifest.buckets.keys().chain(target.configured().keys()).map(String::as_bytes);
-        let selected =
-            BTreeSet::from_iter(configured.filter(|name| is_selected(name)).map(|it| Name::new(it).argument()));
+        let source = Buckets::resolve(backup.manifest.buckets.clone());
+        // One name stands for all databases that were ordinary in the source and will be created on demand.
+        let mut databases = (0..target.databases().databases_on_demand).map(|it| target.database_zero().bucket_of(it));
+        let unlisted =
+            databases.find(|it| target.is_unused_database(it.as_bytes()) && !source.is_transactional(it.as_bytes()));
+        let names = source.configured().keys().chain(target.configured().keys()).chain(&unlisted).map(String::as_bytes);
+        let selected = BTreeSet::from_iter(names.filter(|name| is_selected(name)).map(|it| Name::new(it).argument()));
         if selected.is_empty() {
             return Ok(None);
         }
@@ -45,6 +49,11 @@ pub fn find<'a>(
         }
         Ok((!affected.is_empty()).then(|| Vec::from_iter(affected).join(", ")))
     })
+}
+
+/// Makes [`find`] list the selected buckets that have any object.
+pub fn bucket_name(key: &Key, _: &Bytes) -> Option<String> {
+    Some(Name::new(&key.bucket[..]).argument())
 }
 
 /// Whether an encoded object has several values that have not expired.

@@ -6,7 +6,6 @@ use kv_admin::buckets::{self, is_empty};
 use kv_cli_runtime::{CliError, Exit, Name, Progress, count};
 use kv_client::Client;
 use kv_core::bucket::{BucketSettings, CollectionMode};
-use kv_core::database::database_of;
 use kv_core::shard::SHARDS_MAX;
 use kv_import::check::{Report, size_of_other_keys};
 use kv_import::dataset::{Keys, Overview};
@@ -70,7 +69,7 @@ pub async fn check(
         if !used.contains(&database) {
             continue;
         }
-        match database_of(name.as_ref()) {
+        match buckets.database_of(name.as_ref()) {
             None => report.notes.push(format!("bucket {name} is not a database that Redis clients can select")),
             Some(number) if report.require("resp.databases", number as usize + 1, node.databases) => {
                 report.problems.push(format!("clients cannot select database {number}"));

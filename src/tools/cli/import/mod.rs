@@ -20,8 +20,8 @@ use kv_import::source::Source;
 use kv_import::writer::WriteOptions;
 use kv_import::{copy, json, rdb, redis, users, verify};
 
-use crate::bucket::note_if_mistaken;
 use crate::connection::ConnectOptions;
+use crate::databases::note_if_mistaken;
 use crate::options::path;
 use crate::output::Output;
 
@@ -151,7 +151,6 @@ pub async fn connect(connection: &ConnectOptions) -> Result<Client, CliError> {
 
 impl Import {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
-        note_if_mistaken(self.bucket.as_ref());
         let file = self.file.to_string_lossy();
         if !self.more_files.is_empty()
             && (is_url(&file) || self.more_files.iter().any(|it| is_url(&it.to_string_lossy())))
@@ -160,7 +159,7 @@ impl Import {
         }
         let source = (!is_url(&file)).then(|| self.open_file()).transpose()?;
         if self.users && self.from_line == 1 {
-            let lines = users::read(self.topology()?)?;
+            let lines = users::read(self.topology(&connection).await?)?;
             let count = users::store(&connect(&connection).await?, &lines, self.skip_existing).await?;
             note(format_args!("Users copied: {count}."));
         }
@@ -175,14 +174,14 @@ impl Import {
                 return self.import_json(source, connection, output).await;
             }
             _ if self.from_line > 1 => return Err(CliError::Usage("--from-line applies only to a JSON file".into())),
-            Some(source) => rdb::open(self.rdb_files(source)?, self.mapping(None)?)?,
+            Some(source) => rdb::open(self.rdb_files(source)?, self.mapping(None, &connection).await?)?,
             None if self.follow => {
-                let topology = self.topology()?;
+                let topology = self.topology(&connection).await?;
                 let client = connect(&connection).await?;
                 let consent = Consent { overwrite: self.overwrite, accept_loss: self.accept_loss };
                 return follow::follow(topology, self.scheduler(client, true).await, consent, output).await;
             }
-            None => redis::open(self.topology()?)?,
+            None => redis::open(self.topology(&connection).await?)?,
         };
         let client = connect(&connection).await?;
         let keys = Keys::spawn(read)?;
@@ -206,17 +205,20 @@ impl Import {
         }
     }
 
-    fn topology(&self) -> Result<Topology, CliError> {
+    async fn topology(&self, connection: &ConnectOptions) -> Result<Topology, CliError> {
         let endpoint = Endpoint::parse(&self.file.to_string_lossy(), &self.redis_tls())?;
-        let mapping = self.mapping(endpoint.database)?;
+        let mapping = self.mapping(endpoint.database, connection).await?;
         Ok(Topology::new(endpoint, self.redis_master.clone(), mapping, self.redis_shard))
     }
 
-    fn mapping(&self, url_database: Option<u32>) -> Result<Mapping, CliError> {
+    async fn mapping(&self, url_database: Option<u32>, connection: &ConnectOptions) -> Result<Mapping, CliError> {
         if self.database.zip(url_database).is_some_and(|(one, other)| one != other) {
             return Err(CliError::Usage("--database and the URL name different databases".into()));
         }
-        Ok(Mapping { database: self.database.or(url_database), bucket: self.bucket.clone() })
+        let client = connect(connection).await?;
+        note_if_mistaken(&client, self.bucket.as_ref()).await;
+        let zero = kv_admin::buckets::database_zero(&client).await?;
+        Ok(Mapping { zero, database: self.database.or(url_database), bucket: self.bucket.clone() })
     }
 
     fn rdb_files(&self, first: Source) -> Result<Vec<(Source, PathBuf)>, CliError> {

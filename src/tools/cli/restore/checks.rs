@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use kv_backup::manifest::Manifest;
 use kv_backup::restore::refusal;
-use kv_backup::restore::scan::{find, has_siblings};
+use kv_backup::restore::scan::{bucket_name, find, has_siblings};
 use kv_backup::stored::StoredBackup;
 use kv_cli_runtime::{CliError, Interrupt, Name, note};
 use kv_core::bucket::{BucketMap, Buckets, Conflict};
@@ -61,8 +61,7 @@ pub async fn check_buckets(
     }
 
     let lacks_tombstones = |name: &[u8]| was_transactional(&backup.manifest, name) || target.is_transactional(name);
-    let bucket = |key: &Key, _: &Bytes| Some(Name::new(&key.bucket[..]).argument());
-    if let Some(buckets) = find(backup, target, &lacks_tombstones, bucket, interrupt).await? {
+    if let Some(buckets) = find(backup, target, &lacks_tombstones, bucket_name, interrupt).await? {
         note(format_args!(
             "warning: transactional buckets keep no record of deletes, so keys deleted since the backup return, such \
              as finished jobs and released locks. Check these buckets before their applications resume: {buckets}"

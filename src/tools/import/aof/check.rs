@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use kv_cli_runtime::{CliError, note};
-use kv_core::database::{bucket_of, database_of};
 use kv_core::key::Key;
 use kv_lua::Library;
 use kv_rdb::payload::decode_libraries;
@@ -36,7 +35,7 @@ impl Aof {
         options: AofOptions,
         target: &dyn Target,
     ) -> Result<(Aof, Overview, ReadKeys), CliError> {
-        let mapping = Mapping { database: None, bucket: None };
+        let mapping = Mapping::default();
         let overview = Overview::new(mapping.clone());
         let mut check =
             Check { options: &options, target, overview, commands: 0, origins: BTreeMap::new(), has_indexes: false };
@@ -64,8 +63,8 @@ impl Aof {
             let Some(path) = preamble else { return Ok(()) };
             let input = BufReader::new(File::open(&path).map_err(|error| CliError::file(&path, error))?);
             let mut emit_swapped = |mut key: Key, found| {
-                if let Some(database) = database_of(&key.bucket).filter(|it| destinations.contains_key(it)) {
-                    key.bucket = bucket_of(destination(&destinations, database)).into();
+                if let Some(database) = mapping.database_of(&key.bucket).filter(|it| destinations.contains_key(it)) {
+                    key.bucket = mapping.bucket_of(destination(&destinations, database)).into();
                 }
                 emit(key, found)
             };

@@ -10,7 +10,7 @@ use kv_backup::snapshot::{Snapshot, Stored};
 use kv_cli_runtime::{CliError, CliFuture, count, note, now_ms};
 use kv_client::{AnyContents, Builder, TypedValue};
 use kv_core::collection::Kind;
-use kv_core::database::database_of;
+use kv_core::database::database_number;
 use kv_resp::Reply;
 
 use super::reader::Reader;
@@ -217,7 +217,7 @@ impl Replay<'_> {
         let mut snapshot = Snapshot::take(&client.connect().await?).await?;
         while let Some(page) = snapshot.next_page(&|_| true).await? {
             for (key, stored) in page.items {
-                let Some(database) = database_of(&key.bucket) else { continue };
+                let Some(database) = database_number(&key.bucket) else { continue };
                 let expires_ms = match &stored {
                     Stored::Large { collection, expires_ms, .. } => {
                         let unreadable = |error| CliError::Usage(format!("{key}: {error}"));

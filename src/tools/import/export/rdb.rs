@@ -10,7 +10,7 @@ use kv_backup::snapshot::{Snapshot, Stored};
 use kv_cli_runtime::page_file::describe_temporary_error;
 use kv_cli_runtime::{CliError, CliFuture, Name, Progress};
 use kv_client::TypedValue;
-use kv_core::database::database_of;
+use kv_core::database::{DatabaseZero, database_number};
 use kv_core::id::NodeId;
 use kv_core::key::Key;
 use kv_lua::Library;
@@ -53,6 +53,7 @@ impl RdbExport<'_> {
         Box::pin(async move {
             let file_error = |error| CliError::Usage(describe_temporary_error(error));
             let mut encoder = Encoder::new(BufWriter::new(tempfile::tempfile().map_err(file_error)?), self.version);
+            let zero = self.database_zero().await?;
             let (libraries, mut snapshot) = self.open().await?;
             on_open();
             if let Some(node) = serving {
@@ -63,7 +64,7 @@ impl RdbExport<'_> {
             for library in libraries {
                 encoder.library(&library.source).map_err(|error| encoding_error(&library.name, error))?;
             }
-            while let Some(page) = snapshot.next_page(&|key| self.includes(key)).await? {
+            while let Some(page) = snapshot.next_page(&|key| self.includes(key, zero)).await? {
                 for (key, _) in page.items.iter().filter(|(_, it)| matches!(it, Stored::Values(all) if all.len() > 1)) {
                     progress.note(format_args!("error: {key} has siblings; only its newest value is exported"));
                     lacks_siblings = true;
@@ -99,9 +100,16 @@ impl RdbExport<'_> {
         ))
     }
 
-    fn includes(&self, key: &Key) -> bool {
+    async fn database_zero(&self) -> Result<DatabaseZero, CliError> {
+        match &self.origin {
+            Origin::Cluster(client) => kv_admin::buckets::database_zero(client).await,
+            Origin::Backup(backup) => Ok(backup.manifest.database_zero()),
+        }
+    }
+
+    fn includes(&self, key: &Key, zero: DatabaseZero) -> bool {
         key.name.starts_with(self.prefix)
-            && self.bucket.map_or(database_of(&key.bucket).is_some(), |bucket| key.bucket == bucket.as_ref())
+            && self.bucket.map_or(zero.database_of(&key.bucket).is_some(), |bucket| key.bucket == bucket.as_ref())
     }
 }
 
@@ -121,7 +129,7 @@ fn needs_module(stored: &Stored) -> bool {
 }
 
 fn encode_key(encoder: &mut Encoder<BufWriter<File>>, key: &Key, stored: &Stored, now_ms: u64) -> kv_rdb::Result<()> {
-    let database = database_of(&key.bucket).unwrap_or(0);
+    let database = database_number(&key.bucket).unwrap_or(0);
     let name = key.name.clone();
     match stored {
         Stored::Large { collection, expires_ms, .. } => encoder

@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::thread;
 
 use kv_cli_runtime::CliError;
-use kv_core::database::bucket_of;
 use kv_core::limits::Limits;
 use tokio::sync::oneshot;
 
@@ -42,7 +41,9 @@ pub fn start(
 ) -> oneshot::Receiver<Result<(), CliError>> {
     let mapping = topology.mapping.clone();
     let mut source = format!("{} {}", topology.endpoint.address(), topology.master.as_deref().unwrap_or_default());
-    if let Some(database) = mapping.only().filter(|database| mapping.bucket_of(*database) != bucket_of(*database)) {
+    if let Some(database) =
+        mapping.only().filter(|database| mapping.bucket_of(*database) != mapping.zero.bucket_of(*database))
+    {
         source += &format!(" {database}");
     }
     let target = Target::new(scheduler, &source, mapping, limits);

@@ -1,16 +1,18 @@
 //! The databases of release 0.1.6: each has its own limit, and gets its group at the start.
 
 use kv_client::Builder;
-use kv_config::TRANSACTIONAL_DATABASES_MAX;
 use kv_core::bucket::Eviction;
-use kv_core::database::bucket_of;
+use kv_core::key::DEFAULT_BUCKET;
 use kv_node::NodeHandle;
 
-use super::{Directory, EVENTS, LIMIT, Options, Result, apply_if_changed, is_shared, set};
+use super::{Directory, EVENTS, LIMIT, Options, Result, apply_if_changed, bucket_of, is_shared, set};
+
+/// Each is a Raft group, which runs even while it is empty.
+const DATABASES_MAX: u32 = 256;
 
 /// Includes the databases that a lower number hides, which may return later.
 fn count(options: &Options, node: &NodeHandle) -> u32 {
-    let exists = |database: &u32| node.ring.load().buckets.groups().contains_key(&bucket_of(*database));
+    let exists = |database: &u32| node.ring.load().buckets.groups().contains_key(&bucket_of(node, *database));
     options.memory.databases + (options.memory.databases..).take_while(exists).count() as u32
 }
 
@@ -23,21 +25,21 @@ pub fn record(options: &Options, node: &NodeHandle) -> Option<String> {
 
 pub async fn configure(options: &Options, directory: &Directory, node: &NodeHandle, client: &Builder) -> Result<()> {
     let memory = &options.memory;
-    if memory.databases > TRANSACTIONAL_DATABASES_MAX {
+    if memory.databases > DATABASES_MAX {
         return Err(format!(
-            "the behavior of release 0.1.6 allows at most {TRANSACTIONAL_DATABASES_MAX} databases. Lower the directive \
+            "the behavior of release 0.1.6 allows at most {DATABASES_MAX} databases. Lower the directive \
              databases, or add `kv-behavior redis`"
         ));
     }
     let count = count(options, node);
-    let all = Vec::from_iter((0..count).map(bucket_of));
+    let all = Vec::from_iter((0..count).map(|database| bucket_of(node, database)));
     let mut added = all.clone();
     added.retain(|bucket| !node.ring.load().buckets.configured().contains_key(bucket));
-    let result = set(&added, &[("transactions", "true"), ("read_lease", "true")], node, client).await;
+    let result = set(&added, &[("transactions", "true")], node, client).await;
     result.map_err(|error| format!("cannot add databases: {error}. To do that, start with fewer databases"))?;
     if is_shared(node) {
         let reset = [("databases_on_demand", "0"), ("maxmemory", "none"), ("maxmemory_policy", "noeviction")];
-        let result = set(&[bucket_of(0)], &reset, node, client).await;
+        let result = set(&[DEFAULT_BUCKET.into()], &reset, node, client).await;
         result.map_err(|error| format!("cannot return to the behavior of release 0.1.6: {error}"))?;
     }
 

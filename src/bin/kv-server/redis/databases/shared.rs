@@ -1,12 +1,14 @@
 //! Databases like those of Redis: they share `maxmemory`, and cost nothing until their first write.
 
 use kv_client::Builder;
-use kv_core::database::bucket_of;
+use kv_core::key::DEFAULT_BUCKET;
 use kv_node::NodeHandle;
 use kv_redis::memory::{databases_in_use, totals};
 use tokio::time::sleep;
 
-use super::{CHANGING, Directory, EVENTS, LIMIT, Options, POLL, Result, apply_if_changed, await_lease, is_shared, set};
+use super::{
+    CHANGING, Directory, EVENTS, LIMIT, Options, POLL, Result, apply_if_changed, await_lease, bucket_of, is_shared, set,
+};
 
 /// Starts the directory's record of a directive, to tell it from that of [separate](super::separate) databases.
 const FOR_ALL: &str = "all";
@@ -33,7 +35,7 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
         if is_switching {
             properties.extend(limit);
         }
-        let result = set(&[bucket_of(0)], &properties, node, client).await;
+        let result = set(&[DEFAULT_BUCKET.into()], &properties, node, client).await;
         result.map_err(|error| match is_switching {
             true => format!("cannot switch the databases: {error}. Until then, start with `kv-behavior 0.1.6`"),
             false => format!("cannot add databases: {error}. To do that, start with fewer databases"),
@@ -53,7 +55,7 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
         if let [FOR_ALL, ref values @ ..] = earlier[..] {
             changed.retain(|(_, value)| !values.contains(value));
         }
-        set(&[bucket_of(0)], &changed, node, client).await
+        set(&[DEFAULT_BUCKET.into()], &changed, node, client).await
     };
     apply_if_changed(directory, LIMIT, Some(format!("{FOR_ALL} {max_bytes} {policy}")), set_limit).await?;
     log_limits(options, node);
@@ -104,7 +106,7 @@ pub async fn check_size(options: &Options, node: &NodeHandle) -> Result<()> {
 /// Resets the limits that `record` has set. One that an operator has set for a single database stays.
 async fn remove_separate_limits(record: &str, node: &NodeHandle, client: &Builder) -> Result<()> {
     let [max_bytes, eviction, _] = Vec::from_iter(record.split(' '))[..] else { return Ok(()) };
-    let mut buckets = Vec::from_iter(databases_in_use(node).into_iter().map(bucket_of));
+    let mut buckets = Vec::from_iter(databases_in_use(node).into_iter().map(|database| bucket_of(node, database)));
     buckets.retain(|bucket| {
         let view = node.ring.load();
         let stored = view.buckets.settings(bucket.as_bytes());
@@ -134,7 +136,7 @@ fn log_limits(options: &Options, node: &NodeHandle) {
     } else if max_bytes > 0 {
         log::info!("maxmemory limits the keys and values of all databases together, with {policy}");
     }
-    for bucket in databases_in_use(node).into_iter().map(bucket_of) {
+    for bucket in databases_in_use(node).into_iter().map(|database| bucket_of(node, database)) {
         if view.buckets.settings(bucket.as_bytes()).max_bytes.is_some() {
             log::warn!(
                 "bucket {bucket} overrides maxmemory with its own limit. To undo that, run \

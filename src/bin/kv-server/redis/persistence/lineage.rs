@@ -3,7 +3,6 @@
 //! That follows a salvage, an accepted loss, or the return of the data directory to an older copy. The dump is then the
 //! best copy of those writes, and the next save must not replace it.
 
-use kv_core::database::database_of;
 use kv_core::id::Epoch;
 use kv_core::shard::Shard;
 use kv_node::NodeHandle;
@@ -75,7 +74,7 @@ fn read_groups(node: &NodeHandle, version_of: impl Fn(&Group) -> Option<u64>) ->
     let view = node.ring.load();
     let mut states = vec![];
     for (bucket, specs) in view.buckets.groups() {
-        let Some(database) = database_of(bucket.as_bytes()) else { continue };
+        let Some(database) = view.buckets.database_of(bucket.as_bytes()) else { continue };
         for (shard, spec) in Shard::all(specs).zip(specs) {
             let group = Transactions::of(node).and_then(|all| all.group(bucket.as_bytes(), shard));
             let version = group.ok().and_then(|group| version_of(&group)).unwrap_or(0);

@@ -135,7 +135,7 @@ impl Source {
         let (aof, mut overview, read) = match self {
             Source::Dump(_) => {
                 let files = vec![(kv_import::source::Source::open(path)?, path.into())];
-                let (overview, read) = rdb::open(files, Mapping { database: None, bucket: None })?;
+                let (overview, read) = rdb::open(files, Mapping::default())?;
                 (None, overview, read)
             }
             Source::Aof(paths) => {

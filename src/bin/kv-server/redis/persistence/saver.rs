@@ -7,7 +7,6 @@ use std::time::Duration;
 use indicatif::HumanBytes;
 use kv_cli_runtime::now_ms;
 use kv_client::Builder;
-use kv_core::database::database_of;
 use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::runtime::env::{Moment, now};
@@ -233,7 +232,7 @@ impl<'a> Saver<'a> {
     async fn warn_of_hidden_databases(&self) {
         let reports = self.node.group_reports().await;
         let used = reports.iter().filter(|report| report.keys > 0);
-        let last = used.filter_map(|report| database_of(report.bucket.as_bytes())).max();
+        let last = used.filter_map(|report| self.node.ring.load().buckets.database_of(report.bucket.as_bytes())).max();
         if let Some(last) = last.filter(|last| *last >= self.node.config.node.resp.databases) {
             log::warn!("the dump has keys in database {last}; it loads only with `databases {}` or more", last + 1);
         }

@@ -6,12 +6,13 @@ use super::many_keys;
 use super::runner::run_without_key;
 use crate::commands::pubsub::publish_from_script;
 use crate::commands::{Scope, Task};
-use crate::error::{CommandError, CommandResult, transactions_advice};
+use crate::error::{CommandError, CommandResult, not_atomic, transactions_advice};
 use crate::execution::local;
 use crate::execution::plan::Plan;
 use crate::execution::scripts::{ParsedEval, StagedScripts};
 use crate::execution::step::{Decomposed, KeyStep, decompose};
 use crate::session::Session;
+use crate::store::Client;
 use crate::store::program::ScriptCall;
 use crate::table::{Call, Handler, Scripting};
 
@@ -22,6 +23,23 @@ pub fn plan(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> C
         Decomposed::Many(split) => Ok(Plan::Split(split)),
         Decomposed::Other(call) => plan_other(call, session, scripts),
     }
+}
+
+/// Refuses a command that needs several keys at once, if its database has `resp_strict`. As with shards, `MGET`, `MSET`
+/// and the like run key by key instead.
+#[inline]
+pub fn check_atomic(call: &Call, client: &Client) -> CommandResult<()> {
+    // A script with several keys is refused in every ordinary bucket.
+    if matches!(call.command.handler, Handler::Key(_) | Handler::PerKey(..) | Handler::Scripting(_)) {
+        return Ok(());
+    }
+    let mut keys = call.keys();
+    let first = keys.next();
+    let has_several_keys = keys.any(|key| Some(key) != first) || call.reads_any_key();
+    if has_several_keys && client.node().is_strict_database(&client.bucket) {
+        return Err(not_atomic(&client.bucket));
+    }
+    Ok(())
 }
 
 fn plan_other(call: Call, session: &mut Session, scripts: &mut StagedScripts) -> CommandResult<Plan> {

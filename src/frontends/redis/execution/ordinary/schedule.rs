@@ -19,7 +19,7 @@ use super::runner::{run, run_program};
 use super::watch::WatchedVersions;
 use crate::commands::pubsub::publish_from_script;
 use crate::commands::{Scope, Task};
-use crate::error::{CommandError, CommandResult, aborted, failure_reply, transactions_advice};
+use crate::error::{CommandError, CommandResult, aborted, failure_reply, not_atomic, transactions_advice};
 use crate::execution::join::Joiner;
 use crate::execution::plan::{Plan, Planned};
 use crate::execution::step::KeyStep;
@@ -44,6 +44,7 @@ pub async fn exec(
         schedule.pacer.pace(0).await;
         schedule.add(plan, &client).await.map_err(|error| aborted(&error))?;
     }
+    schedule.check_atomic()?;
     if has_watch_failed || watched.has_expired_key(client.now_ms()) {
         return Ok(None);
     }
@@ -184,14 +185,35 @@ impl Schedule {
         Ok(Some(self.replies.into_iter().map(Joiner::finish).collect()))
     }
 
-    /// The bucket of the second key, if the transaction has one.
-    fn bucket_of_several_keys(&self) -> Option<&Bytes> {
+    /// Repeats a key that several stages use.
+    fn keys(&self) -> impl Iterator<Item = &Key> {
         let staged = self.stages.iter().flat_map(|stage| {
             stage.groups.keys().chain(if let Scope::Keys(keys) = &stage.task.scope { &keys[..] } else { &[] })
         });
-        let mut keys = self.open.keys().chain(staged);
+        self.open.keys().chain(staged)
+    }
+
+    /// The bucket of the second key, if the transaction has one.
+    fn bucket_of_several_keys(&self) -> Option<&Bytes> {
+        let mut keys = self.keys();
         let first = keys.next()?;
         keys.find(|key| *key != first).map(|key| &key.bucket)
+    }
+
+    /// Refuses a transaction that needs several requests, if it uses a database with `resp_strict`.
+    fn check_atomic(&self) -> CommandResult<()> {
+        let keyed_stages = self.stages.iter().filter(|stage| !stage.task.scope.is_empty());
+        let requests = self.open.len() + keyed_stages.map(|stage| stage.groups.len() + 1).sum::<usize>();
+        if requests < 2 && self.bucket_of_several_keys().is_none() {
+            return Ok(());
+        }
+        // A command on all keys names none, and applies to the selected database.
+        let has_all_keys = self.stages.iter().any(|stage| matches!(stage.task.scope, Scope::AllKeys));
+        let mut buckets = self.keys().map(|key| &key.bucket).chain(has_all_keys.then_some(&self.client.bucket));
+        match buckets.find(|bucket| self.client.node().is_strict_database(bucket)) {
+            Some(bucket) => Err(aborted(&not_atomic(bucket))),
+            None => Ok(()),
+        }
     }
 
     /// Runs the only group, if there is one, on the condition that the watched key is unchanged.

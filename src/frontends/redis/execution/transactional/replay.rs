@@ -22,7 +22,7 @@ pub fn can_replay(words: &[Bytes]) -> bool {
 
 /// Returns the reply of each command. The database must be transactional, and have one shard.
 pub async fn replay(node: &NodeHandle, database: u32, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>, Failure> {
-    let slot = Transactions::of(node)?.group(&bucket_of(database), Shard::ONLY)?.slot();
+    let slot = Transactions::of(node)?.group(&bucket_of(node, database), Shard::ONLY)?.slot();
     let mut steps = BytesMut::new();
     let mut starts = vec![];
     for words in commands {

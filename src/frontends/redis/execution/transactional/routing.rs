@@ -6,7 +6,7 @@ use std::iter::once;
 use bytes::BytesMut;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use kv_core::database::database_of;
+use kv_core::database::database_number;
 use kv_core::request::{Failure, Kind};
 use kv_core::shard::Shard;
 use kv_node::runtime::env::now;
@@ -139,7 +139,7 @@ async fn run_alone(
 ) -> CommandResult {
     let mut session = Session::of(client.clone());
     session.protocol = protocol;
-    session.database = database_of(&client.bucket).unwrap_or(0);
+    session.database = database_number(&client.bucket).unwrap_or(0);
     match destination.apply(Plan::Forward(forwarded), &session) {
         Plan::Reply(reply) => Ok(reply),
         Plan::Task(task) => Ok(task.reply.await),
