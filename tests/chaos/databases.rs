@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use kv::client::Client;
-use kv_core::database::bucket_of;
+use kv_core::database::DatabaseZero;
 use kv_test_support::files;
 use kv_test_support::process::Cluster;
 use tokio::time::{Instant, sleep};
@@ -46,7 +46,14 @@ pub async fn write(client: &Client, round: usize, length: Duration) -> Result<Ve
         }
         Ok(written)
     };
-    Ok(try_join_all((0..DATABASES).filter(|_| are_transactional()).map(bucket_of).map(write_to)).await?.concat())
+    Ok(try_join_all(
+        (0..DATABASES)
+            .filter(|_| are_transactional())
+            .map(|database| DatabaseZero::Default.bucket_of(database))
+            .map(write_to),
+    )
+    .await?
+    .concat())
 }
 
 pub async fn check(client: &Client, written: &[Written]) -> Result<(), String> {

@@ -5,7 +5,8 @@ set -euo pipefail
 folder=${1:?the folder to put them in}
 mkdir -p "$folder"
 python=(redis==8.2.1 riak==2.7.0 schemathesis==4.32.5 django==5.2.20 django-redis==7.0.0 flask-caching==2.5.1
-    celery==5.7.0 kombu==5.7.0 msgpack==1.2.4 huey==3.6.3 dramatiq==2.2.1 rq==3.1.0 pytest-redis==5.0.1)
+    celery==5.7.0 kombu==5.7.0 msgpack==1.2.4 huey==3.6.3 dramatiq==2.2.1 rq==3.1.0 pytest-redis==5.0.1
+    channels==4.3.2 channels-redis==4.3.0)
 # arq requires an older redis-py, so it has a directory of its own.
 arq=(arq==0.28.0 redis==5.3.1)
 langgraph=(langgraph==1.3.6 langgraph-checkpoint-redis==0.5.2 redisvl==0.30.0)

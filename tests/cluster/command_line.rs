@@ -202,12 +202,20 @@ fn demo_help_lists_only_its_own_options() {
     }
 }
 
-#[tokio::test]
-async fn the_demo_uses_nine_ports_from_the_base_port() {
-    let bind = |port: u16| TcpListener::bind(("127.0.0.1", port));
+fn bind(port: u16) -> std::io::Result<TcpListener> {
+    TcpListener::bind(("127.0.0.1", port))
+}
+
+/// The first of nine free ports.
+pub fn free_base_port() -> u16 {
     let candidates = free_addresses(20).unwrap();
     let mut ports = candidates.iter().map(|address| address.rsplit(':').next().unwrap().parse::<u16>().unwrap());
-    let base = ports.find(|&base| (base..base + 9).all(|port| bind(port).is_ok())).unwrap();
+    ports.find(|&base| (base..base + 9).all(|port| bind(port).is_ok())).unwrap()
+}
+
+#[tokio::test]
+async fn the_demo_uses_nine_ports_from_the_base_port() {
+    let base = free_base_port();
     let folder = tempfile::tempdir().unwrap();
     let start = |base: u16| {
         let mut command = demo(&["try", "--base-port", &base.to_string()]);

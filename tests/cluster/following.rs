@@ -231,7 +231,7 @@ async fn one_address_finds_all_primaries_of_a_cluster() {
     }
     let url = shards[0].0.url();
     let (_, advice, _) = run(&mut nodes.cli(&["import", &url, "--check"]));
-    assert!(advice.contains("bucket set default transactions=true read_lease=true shards=12"), "{advice}");
+    assert!(advice.contains("bucket set default transactions=true shards=12"), "{advice}");
     cli(&nodes, "bucket set default transactions=true shards=12");
     drop(Follower::start(&nodes, &url).await);
     query(&mut shards[1].1, "DEL {a}");

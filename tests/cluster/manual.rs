@@ -127,7 +127,7 @@ impl Demo {
         let file = |name: &str, text: String| fs::write(folder.path().join("try").join(name), text).unwrap();
         let listed: String =
             nodes.iter().zip(1..).map(|(node, id)| format!("{{ id = {id}, address = \"{}\" }}, ", node[0])).collect();
-        let settings = "coordination = { bootstrap = true }\nbuckets.db1 = { transactions = true }\n";
+        let settings = "coordination = { bootstrap = true }\n";
         file("cluster.toml", format!("name = \"demo\"\nnodes = [{listed}]\n{settings}"));
         for (node, id) in nodes.iter().zip(1..) {
             let [listen, http, resp] = node else { unreachable!() };
@@ -145,7 +145,7 @@ impl Demo {
         let demo = Demo { _process: RunningDemo(demo.spawn().unwrap()), folder, ports, servers };
         until_true("the demo is ready", async || fs::read_to_string(&stdout).unwrap().contains("Ctrl-C stops them"))
             .await;
-        assert!(fs::read_to_string(&stdout).unwrap().contains(&format!("redis://{}/1", nodes[0][2])));
+        assert!(fs::read_to_string(&stdout).unwrap().contains(&format!("redis-cli -p {}", port(&nodes[0][2]))));
         let client = Client::connect(demo.servers.split(',')).await.unwrap();
         for id in 1..=3 {
             until("each node has its lease", async || {

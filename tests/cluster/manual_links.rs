@@ -40,7 +40,7 @@ fn has_heading(file: &Path, anchor: &str) -> bool {
 #[test]
 fn every_link_has_a_target() {
     let mut broken = vec![];
-    for page in pages().chain(["README.md".into()]) {
+    for page in pages().chain(["README.md".into(), "CHANGELOG.md".into()]) {
         for link in links(&page) {
             let (file, anchor) = link.split_once('#').unwrap_or((&link, ""));
             let target = if file.is_empty() { page.clone().into() } else { Path::new(&page).with_file_name(file) };

@@ -14,7 +14,7 @@ mod clients;
 mod clocks;
 mod cloned;
 mod collections;
-mod command_line;
+pub mod command_line;
 mod conditional;
 mod coordination;
 mod delays;

@@ -53,6 +53,7 @@ mod collections;
 mod connection_bursts;
 mod containment;
 mod damaged_files;
+pub mod defaults;
 mod differential;
 mod eviction;
 mod failover;

@@ -10,7 +10,7 @@ use kv_core::bucket::{BucketSettings, Buckets, PROPERTIES, Property};
 use kv_core::compat::is_extension;
 use kv_core::id::Epoch;
 use kv_core::shard::SHARDS_MAX;
-use kv_wire::tree::{TreeAnswer, TreeRequest};
+use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
@@ -211,8 +211,8 @@ async fn set(
 ) -> Result<(), CliError> {
     // The properties of the first release only set the defaults of requests.
     let sets_mode = properties.iter().any(|(name, _)| Property::named(name).is_ok_and(|known| known.since > 1));
-    let request = TreeRequest::SetBucket { bucket: name.into(), properties };
-    let TreeAnswer::BucketSet { epoch, replication, bucket } = client.tree(request).await.map_err(advised)? else {
+    let answer = send(client, name, properties).await.map_err(advised)?;
+    let TreeAnswer::BucketSet { epoch, replication, bucket } = answer else {
         return Err(CliError::unexpected_response());
     };
     if sets_mode {
@@ -223,6 +223,21 @@ async fn set(
     let all = Buckets::resolve(extensions.join_report(&[(name.into(), bucket)]));
     print(&Name::new(name), true, &all, replication, epoch, output);
     Ok(())
+}
+
+async fn send(client: &Client, name: &str, properties: Vec<(String, String)>) -> Result<TreeAnswer, ClientError> {
+    let is_for_upgrade = properties.iter().any(|(name, _)| name == "resp_strict");
+    let request = TreeRequest::SetBucket { bucket: name.into(), properties };
+    let result = client.tree(request.clone()).await;
+    // That property is set during an upgrade, when only some nodes know it.
+    if is_for_upgrade && matches!(result, Err(ClientError::Tree(TreeFailure::Invalid { .. }))) {
+        for member in client.ring().ring.members() {
+            if let Ok(answer) = client.tree_through(member.node, request.clone()).await {
+                return Ok(answer);
+            }
+        }
+    }
+    result
 }
 
 fn advised(error: ClientError) -> CliError {

@@ -260,3 +260,12 @@ async fn one_node_without_tls_grows_to_three() {
     network.stop(&pods[0].name).await;
     connect(&network, &pods[2]).await.expect("INCR before", "2").await;
 }
+
+#[tokio::test]
+async fn libraries_work_without_a_database_in_their_url() {
+    let Some(mut network) = Network::new() else { return };
+    let Some(programs) = Programs::find(&network) else { return };
+    let Some(document) = programs.stateful_set(&network, "tls.enabled=false") else { return };
+    let pods = start_pods(&mut network, &Set(&document), 0).await;
+    crate::redis::defaults::assert_libraries_work(&format!("{}:{}", pods[0].ip, network.ports[2])).await;
+}

@@ -58,9 +58,9 @@ fn changes_are_read_as_people_write_them() {
     );
     assert_eq!(told(&mut changes, "n", "0"), "invalid value '0' for n: expected a number from 1 to 255, or default");
     let unknown = "unknown bucket property 'q': expected one of n, r, w, pr, pw, sloppy, notfound_ok, \
-                   basic_quorum, conflict, blind_write, resp_siblings, resp_strict, collections, transactions, shards, locality, \
-                   leader_zone, read_lease, max_bytes, eviction, importer, database_zero, databases_on_demand, \
-                   initial_keyspace_events, maxmemory, maxmemory_policy";
+                   basic_quorum, conflict, blind_write, resp_siblings, resp_strict, collections, transactions, \
+                   shards, locality, leader_zone, read_lease, max_bytes, eviction, importer, database_zero, \
+                   databases_on_demand, initial_keyspace_events, maxmemory, maxmemory_policy";
     assert_eq!(told(&mut changes, "q", "1"), unknown);
     assert_eq!(changes, BucketChanges::default());
     let all = kv_core::compat::Bucket { n: Some(2), r: QuorumSize::One, ..Default::default() };

@@ -132,7 +132,7 @@ fn prepare_bucket(
 ) {
     let mut properties = String::new();
     if !bucket.transactions {
-        properties += " transactions=true read_lease=true";
+        properties += " transactions=true";
         if bucket.collections == CollectionMode::Merge {
             properties += " collections=atomic";
         }
