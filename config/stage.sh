@@ -34,7 +34,7 @@ done
 
 # The layout is that of the repository, so that relative links work.
 documents=$folder/share/doc/kv
-install -Dm644 -t "$documents" README.md LICENSE-{APACHE,MIT}
+install -Dm644 -t "$documents" README.md CHANGELOG.md LICENSE-{APACHE,MIT}
 find docs config/{chart,systemd} -type f -exec install -Dm644 {} "$documents/{}" \;
 install -Dm644 -t "$documents/config" config/{reference.toml,grafana.json,*.yaml,haproxy.cfg}
 print_library_licences >"$documents/LICENSE-LIBRARIES"
