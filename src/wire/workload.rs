@@ -45,6 +45,8 @@ pub struct ClientLoad {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SlowRequest {
+    /// After `evalsha` or `fcall`, a space and the script's digest or the function's name follow. A node of release
+    /// 0.1.7 could not decode another field.
     pub command: String,
     /// The first key, if there is one and the viewer may read it.
     pub key: Option<Key>,

@@ -60,6 +60,8 @@ pub struct KeyRow {
 pub struct SlowRow {
     pub node: NodeId,
     pub command: String,
+    /// The digest of `EVALSHA`, or the function of `FCALL`.
+    pub script: Option<String>,
     #[serde(flatten)]
     pub name: KeyName,
     pub duration_us: u64,
@@ -112,7 +114,8 @@ pub fn combine(reports: &WorkloadReports, rows: usize) -> Workload {
         }
         all.slow_requests.extend(report.slowest.iter().map(|slow| SlowRow {
             node,
-            command: slow.command.clone(),
+            command: slow.command.split_once(' ').map_or(&*slow.command, |(command, _)| command).into(),
+            script: slow.command.split_once(' ').map(|(_, script)| script.into()),
             name: KeyName::of(slow.key.as_ref()),
             duration_us: slow.duration_us,
             age_ms: slow.age_ms,

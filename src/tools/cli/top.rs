@@ -115,7 +115,8 @@ fn print(workload: &Workload, output: &mut Output) {
         let took = micros(row.duration_us);
         let ago = format!("{} s", row.age_ms / 1000);
         let client = if row.client.name.is_empty() { row.address.to_string() } else { row.client.name.clone() };
-        slow.row([command(&row.command), key(&row.name, "-"), took, ago, row.node.to_string(), client]);
+        let script = row.script.as_ref().map_or(String::new(), |script| format!(" {script}"));
+        slow.row([command(&row.command) + &script, key(&row.name, "-"), took, ago, row.node.to_string(), client]);
     }
     let mut clients = Table::new(["CLIENT", "HOST", "USER", "API", "CONNECTIONS", "REQUESTS/S", "NODES"]);
     for row in &workload.clients {

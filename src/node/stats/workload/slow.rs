@@ -133,7 +133,7 @@ impl SlowLog {
         let peaks = &mut lock(&self.state).peaks;
         peaks.cold_sort_by_key(|(_, entry)| Reverse(entry.duration_us));
         Vec::from_iter(peaks.iter().take(ROWS_MAX).map(|(_, entry)| SlowRequest {
-            command: entry.command.into(),
+            command: entry.command_and_script(),
             key: entry.key.clone(),
             client: ClientIdentity::clone(&entry.client),
             address: entry.address,
@@ -157,6 +157,17 @@ impl SlowLog {
 #[inline]
 fn exceeds(duration_us: u64, peak: &Peak) -> bool {
     duration_us >= PEAK_US_MIN && duration_us > peak.load(Relaxed)
+}
+
+impl SlowEntry {
+    fn command_and_script(&self) -> String {
+        match (self.command, self.words.get(1)) {
+            ("evalsha" | "evalsha_ro" | "fcall" | "fcall_ro", Some(script)) => {
+                format!("{} {}", self.command, script.escape_ascii())
+            }
+            _ => self.command.into(),
+        }
+    }
 }
 
 /// The log line, which has no values.
