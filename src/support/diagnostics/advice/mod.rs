@@ -56,10 +56,10 @@ pub fn advise(finding: &Finding, report: &ClusterReport, cluster: &str) -> Advic
                 count(reached, "voter")
             ),
             if reached < needed {
-                "Cluster metadata cannot change; reads and sloppy writes continue. Start or reconnect the voters. \
+                "Cluster metadata cannot change, and strict requests fail. Start or reconnect the voters. \
                  If a majority is permanently lost, use `kv-server recover`: see docs/operations/recovery.md."
             } else {
-                "Cluster metadata cannot change until an election ends; reads and sloppy writes continue."
+                "Cluster metadata cannot change until an election ends; sloppy requests need only their quorums."
             },
             service,
         ),
