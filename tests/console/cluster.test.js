@@ -9,7 +9,8 @@ import { Nodes, until } from "./nodes.js";
 let browser, nodes;
 before(async () => {
   const own = "[transfer]\nbytes_per_s_max = 400_000";
-  [browser, nodes] = [await launch(), await Nodes.start({ zones: ["east", "west", "north"], own })];
+  const shared = "buckets.default = { transactions = false }";
+  [browser, nodes] = [await launch(), await Nodes.start({ zones: ["east", "west", "north"], shared, own })];
 });
 after(() => Promise.all([browser?.close(), nodes?.stop()]));
 
@@ -174,6 +175,7 @@ test("the overview shows a transactional bucket and its missing voter", async (t
   await page.locator("summary", { hasText: "Shards" }).click();
   assert.match((await rows(page, "Shards"))[3].join(" "), /^users 3 12288–16383 Node \d/);
   await own.kill(3);
+  await page.getByRole("button", { name: /^Show all/ }).click();
   await page.getByText("Transactional bucket jobs has only 2 of 3 voters.").waitFor();
   await page.close();
 });

@@ -10,8 +10,12 @@ const MANY = Array.from({ length: 250 }, (_, i) => `element${i}`);
 let browser, nodes;
 before(async () => {
   // With one replica, the page's node lacks most collections.
-  const shared =
-    'partitions = 16\n[buckets]\ndb1 = { n = 1, r = 1, w = 1 }\ndb2 = { collections = "merge" }\ndb3 = { transactions = true }\n';
+  const shared = `partitions = 16
+    [buckets]
+    default = { transactions = false }
+    db1 = { transactions = false, n = 1, r = 1, w = 1 }
+    db2 = { collections = "merge" }
+    db3 = { transactions = true }`;
   [browser, nodes] = [await launch(), await Nodes.start({ shared })];
 });
 after(() => Promise.all([browser?.close(), nodes?.stop()]));
@@ -56,29 +60,37 @@ for (const [db, kind] of Object.entries({ 1: "an ordinary", 2: "a merging", 3: "
       assert.deepEqual(names.sort(), MANY.toSorted(), type);
     }
 
-    const [, score] = (await get("elements", { key: "zset", type: "zset" })).rows[1].cells;
+    const rowNamed = async (type, name) => {
+      for (let cursor = ""; cursor !== null;) {
+        const page = await get("elements", { key: type, type, cursor });
+        const row = page.rows.find(({ cells }) => cells[0] === name);
+        if (row) return { cursor, digest: row.digest };
+        cursor = page.cursor;
+      }
+    };
     for (const [request, status, command, reply] of [
       ["hash add name=element1&value=new", 409, "HGET hash element1", "old"],
       ["hash add name=a&value=%26", 204, "HGET hash a", "&"],
-      ["hash edit name=a&old=other&value=new", 409, "HGET hash a", "&"],
-      ["hash edit name=a&old=%26&value=new", 204, "HGET hash a", "new"],
+      ["hash edit name=a&value=new", 204, "HGET hash a", "new"],
       ["hash remove name=a", 204, "HEXISTS hash a", "0"],
       ["set add name=a", 204, "SISMEMBER set a", "1"],
       ["set edit name=a", 400, "SISMEMBER set a", "1"],
       ["set remove name=a", 204, "SISMEMBER set a", "0"],
       ["zset add name=a&value=2", 204, "ZSCORE zset a", "2"],
-      ["zset edit name=a&old=2&value=many", 400, "ZSCORE zset a", "2"],
-      [`zset edit name=element1&old=${score}&value=-inf`, 204, "ZSCORE zset element1", "-inf"],
+      ["zset edit name=a&value=many", 400, "ZSCORE zset a", "2"],
+      ["zset edit name=element1&value=-inf", 204, "ZSCORE zset element1", "-inf"],
       ["zset remove name=a", 204, "ZCARD zset", "250"],
       ["list add value=a", 204, "LINDEX list 250", "a"],
-      ["list edit name=2&old=element2&value=element0", 204, "LINDEX list 2", "element0"],
-      ["list remove name=2&old=element2", 409, "LLEN list", "251"],
-      ["list remove name=2&old=element0", 204, "LRANGE list 0 2", "element0\nelement1\nelement3"],
+      ["list edit name=2&value=element0", 204, "LINDEX list 2", "element0"],
+      ["list edit name=250&value=b", 204, "LINDEX list 250", "b"],
+      ["list remove name=2", 204, "LRANGE list 0 2", "element0\nelement1\nelement3"],
       ["stream add name=a&value=b", 204, "XLEN stream", "251"],
       ["stream remove name=1-0", 204, "XRANGE stream 1 1", ""],
     ]) {
-      const [type, action, body] = request.split(" ");
-      const response = await fetch(url("elements", { key: type, type, action }), { method: "POST", body });
+      const [type, action, form] = request.split(" ");
+      const { cursor = "", digest = "" } = (await rowNamed(type, new URLSearchParams(form).get("name"))) ?? {};
+      const init = { method: "POST", body: `${form}&digest=${digest}` };
+      const response = await fetch(url("elements", { key: type, type, action, cursor }), init);
       assert.deepEqual(
         [response.status, await redis(...command.split(" "))],
         [status, reply],
@@ -124,6 +136,46 @@ test("an edited field keeps its bytes and its TTL, and one that is cut cannot be
   assert.equal(await nodes.redis("HGET", "user", "token"), "a\r\n\\ +é!");
   assert.equal(await nodes.redis("HEXPIRETIME", "user", "FIELDS", "1", "token"), "4000000000");
   assert.match((await rows(page, "Elements"))[1].join(), /^photo,xé+…,never,Remove$/);
+});
+
+test("an element is stored and shown as it was typed, unless it is escaped", async (t) => {
+  const typed = String.raw`{"dir":"C:\\temp\x41"}`;
+  await nodes.redis("HSET", "paths", "~", "last");
+  const page = await open(t, browser, nodes.url("/ui/#keys?key=paths"));
+  const value = page.getByRole("textbox", { name: "Value" });
+  await click(page, "Add element");
+  await page.getByLabel("Field").fill("a\\\\b");
+  await value.fill(typed);
+  await click(page, "Add");
+  await rowOf(page, "temp").waitFor();
+  assert.equal(await nodes.redis("HGET", "paths", "a\\\\b"), typed);
+  assert.deepEqual((await rows(page, "Elements"))[0].slice(0, 2), ["a\\\\b", typed]);
+
+  await click(rowOf(page, "temp"), "Edit");
+  assert.equal(await value.inputValue(), typed);
+  await page.getByLabel("Format").selectOption("escaped");
+  await value.fill(`${await value.inputValue()}\\xff`);
+  await page.getByLabel("Format").selectOption("plain");
+  await page.getByText("These bytes cannot be edited as text.").waitFor();
+  await click(page, "Save");
+  await rowOf(page, "temp").getByText("escaped").waitFor();
+  assert.equal(await nodes.redis("HSTRLEN", "paths", "a\\\\b"), `${typed.length + 1}`);
+});
+
+test("Tab passes a page of elements, and the arrow keys move within it", async (t) => {
+  await nodes.redis("RPUSH", "long", ...MANY);
+  const page = await open(t, browser, nodes.url("/ui/#keys?key=long"));
+  const focused = () =>
+    page.evaluate(() => (document.activeElement.closest("tr") ?? document.activeElement).textContent);
+  const press = async (...keys) => {
+    for (const key of keys) await page.keyboard.press(key);
+    return focused();
+  };
+  await page.getByRole("region", { name: "Elements" }).focus();
+  assert.match(await press("Tab", "ArrowDown", "ArrowDown"), /^2element2Edit/);
+  assert.equal(await press("Tab", "Tab", "Tab"), "Next");
+  await press("Enter");
+  await page.getByText("101–200 of 250").waitFor();
 });
 
 test("a JSON document and a Bloom filter are shown", async (t) => {

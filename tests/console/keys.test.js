@@ -10,7 +10,8 @@ const MARKUP = "<img src=x onerror=alert(1)>";
 
 let browser, nodes;
 before(async () => {
-  const shared = 'partitions = 16\n[buckets.carts]\nblind_write = "sibling"\n';
+  const shared =
+    'partitions = 16\n[buckets]\ndefault = { transactions = false }\ncarts = { blind_write = "sibling" }\n';
   [browser, nodes] = [await launch(), await Nodes.start({ zones: [MARKUP], shared })];
 });
 after(() => Promise.all([browser?.close(), nodes?.stop()]));
@@ -77,9 +78,10 @@ test("siblings are compared, and resolved by keeping or editing one", async (t) 
   assert.deepEqual((await page.locator("mark").allInnerTexts()).sort(), ["pears", "plums"]);
   await review(page, "keys-siblings");
 
-  // The page has not seen this write, so it must survive.
-  await put("carts", "ann", "figs");
   await click(page.getByRole("article").filter({ hasText: "pears" }), "Keep this one");
+  await written(page);
+  await put("carts", "ann", "figs");
+  await click(page, "Reload");
   await page.getByRole("article").filter({ hasText: "figs" }).waitFor();
   assert.deepEqual((await page.locator("pre").allInnerTexts()).sort(), ["apples\npears", "figs"]);
 
@@ -196,11 +198,17 @@ test("collections are shown as tables and can be deleted", async (t) => {
 
 test("a stream shows its groups, and a hash the TTLs of its fields", async (t) => {
   await nodes.redis("XADD", "events", "1-1", "user", "ann", "action", "login");
+  await nodes.redis("XADD", "events", "1-2", "user", "ann, action: login");
+  await nodes.redis("XADD", "events", "1-3", "large", "x".repeat(9000), "a", "1", "b", "2");
   await nodes.redis("XGROUP", "CREATE", "events", "workers", "0");
-  await nodes.redis("XREADGROUP", "GROUP", "workers", "bob", "STREAMS", "events", ">");
+  await nodes.redis("XREADGROUP", "GROUP", "workers", "bob", "COUNT", "1", "STREAMS", "events", ">");
   const stream = await openKey(t, { key: "events" });
   await stream.getByRole("region", { name: "Elements" }).waitFor();
-  assert.deepEqual(await elementRows(stream), [["1-1", "user: ann, action: login"]]);
+  const entry = (id) => stream.getByRole("row").filter({ hasText: id }).last();
+  assert.deepEqual(await entry("1-2").locator("dt, dd").allTextContents(), ["user", "ann, action: login"]);
+  assert.deepEqual(await entry("1-1").locator("dt, dd").allTextContents(), ["user", "ann", "action", "login"]);
+  await entry("1-3").getByText("2 more fields").waitFor();
+  await review(stream, "keys-stream");
   assert.deepEqual(await rows(stream, "Consumer groups"), [["workers", "1-1", "1", "1"]]);
 
   await nodes.redis("HSET", "tokens", "a", "1", "b", "2");
@@ -255,6 +263,67 @@ test("the list shows type, size and TTL, and JSON is indented without changing i
   assert.equal(await page.locator("pre").textContent(), indented);
   await page.getByLabel("Format JSON").uncheck();
   assert.equal(await page.locator("pre").textContent(), json);
+});
+
+test("the list names a JSON document and a Bloom filter, and has their sizes", async (t) => {
+  await nodes.redis("JSON.SET", "module:json", "$", JSON.stringify("x".repeat(43 * 1024)));
+  await nodes.redis("BF.RESERVE", "module:set", "0.01", "100000");
+  const page = await openKey(t, { prefix: "module:" });
+  await page.getByText("2 keys", { exact: true }).waitFor();
+  const listedCells = await page.locator(".keys span").allTextContents();
+  assert.match(listedCells.join(), /^JSON,43\.0\sKiB,–,Bloom,1\d\d\.\d\sKiB,–$/);
+  // An open key replaces its row.
+  await page.getByRole("link", { name: "module:set" }).click();
+  await page.getByText("Bloom filter", { exact: true }).waitFor();
+  assert.deepEqual(await page.locator(".keys span").allTextContents(), listedCells);
+});
+
+test("a pattern finds the keys that SCAN finds", async (t) => {
+  await nodes.redis("MSET", "x:back\\slash", "1", "x:back*", "2", "x:backs", "3");
+  const page = await openKey(t, {});
+  for (const [pattern, expected] of [
+    ["x:back\\\\*", ["x:back\\\\slash"]],
+    ["x:back\\*", ["x:back*"]],
+    ["x:b?ck\\x2a", ["x:back*"]],
+    ["x:back[\\x72-\\x74]", ["x:backs"]],
+    ["x:back\\\\", ["x:back\\\\slash"]],
+  ]) {
+    await page.goto(nodes.url(`/ui/#keys?${new URLSearchParams({ prefix: pattern })}`));
+    await until("the filter is applied", async () => (await page.getByLabel("Prefix").inputValue()) === pattern);
+    await page.getByText(/^\d+ keys?$/).waitFor();
+    assert.deepEqual(await listed(page), expected, pattern);
+  }
+});
+
+test("the list is read again on return, and is not called live", async (t) => {
+  await put("returning", "old", "x");
+  const page = await openKey(t, { bucket: "returning" });
+  await page.getByText("1 key", { exact: true }).waitFor();
+  await page.getByText("connected", { exact: true }).waitFor();
+  await page.getByRole("link", { name: "Overview" }).click();
+  await page.getByText("live", { exact: true }).waitFor();
+  await put("returning", "new", "x");
+  await page.goBack();
+  await page.getByText("2 keys", { exact: true }).waitFor();
+});
+
+test("the page says which bucket is which Redis database", async (t) => {
+  await nodes.redis("-n", "1", "SET", "job", "queued");
+  const page = await openKey(t, { bucket: "1", key: "job" });
+  await page.getByText("Redis clients do not see bucket 1. Redis database 1 is bucket db1.").waitFor();
+  await page.getByText("in bucket 1", { exact: true }).waitFor();
+  await review(page, "keys-wrong-bucket");
+  await page.getByRole("link", { name: "db1" }).click();
+  await page.getByRole("link", { name: "job" }).click();
+  await page.getByText("in bucket db1 (Redis database 1)").waitFor();
+  await page.goto(nodes.url("/ui/#keys"));
+  await page.getByText("Bucket default is Redis database 0.").waitFor();
+  await page.getByRole("link", { name: "Buckets" }).click();
+  await until("the buckets have their numbers", async () => {
+    const databases = Object.fromEntries(await rows(page, "Buckets"));
+    assert.deepEqual([databases.default, databases.db1, databases.carts], ["0", "1", "–"]);
+    return true;
+  });
 });
 
 test("any name can be written, listed and opened", async (t) => {

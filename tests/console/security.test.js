@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { click, launch, open, review } from "./browser.js";
+import { launch, open, review } from "./browser.js";
 import { Nodes } from "./nodes.js";
 
 let browser, nodes;
@@ -69,9 +69,7 @@ test("a user with a prefix grant sees only those keys", async (t) => {
     await page.getByText(`lacks permission: ${denied}`).waitFor();
   }
   await review(page, "keys-denied");
-  await click(page, "Write without reading");
-  await click(page, "Write");
-  await page.getByText("lacks permission: write on key 'staff-1'").waitFor();
+  assert.equal(await page.getByRole("button", { name: /Write/ }).count(), 0);
 });
 
 test("the console needs a user, and stops polling once that user is removed", async (t) => {

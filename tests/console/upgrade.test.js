@@ -8,7 +8,7 @@ import { Nodes, until } from "./nodes.js";
 const skip = !process.env.KV_RELEASED_BIN && "KV_RELEASED_BIN is not set";
 
 test("a node of the previous release is shown with its figures and its version", { skip }, async (t) => {
-  const shared = "buckets.default = { n = 1, r = 1, w = 1 }";
+  const shared = "buckets.default = { transactions = false, n = 1, r = 1, w = 1 }";
   const [browser, nodes] = [await launch(), await Nodes.start({ released: [3], shared })];
   t.after(() => nodes.stop());
   const page = await open(t, browser, nodes.url("/ui"));

@@ -11,7 +11,11 @@ const MARKUP = "<img/src=x/onerror=alert(1)>";
 
 let browser, nodes;
 before(async () => {
-  const shared = 'partitions = 16\n[buckets.carts]\ncollections = "merge"\n[buckets.jobs]\ntransactions = true\n';
+  const shared = `partitions = 16
+    [buckets]
+    default = { transactions = false }
+    carts = { collections = "merge" }
+    jobs = { transactions = true }`;
   [browser, nodes] = [await launch(), await Nodes.start({ zones: ["east", "west", "north"], shared })];
 });
 after(() => Promise.all([browser?.close(), nodes?.stop()]));
@@ -68,6 +72,15 @@ test("a hot key, a slow command and leaked connections on different nodes are na
   await review(page, "node");
 });
 
+test("a slow script is named by its digest and its first lines", async (t) => {
+  const digest = await nodes.redis("SCRIPT", "LOAD", "-- Builds the monthly report.\nfor i = 1, 3000000 do end");
+  await nodes.redis("EVALSHA", digest, "0");
+  const page = await open(t, browser, nodes.url("/ui/#workload", 2));
+  const row = page.getByRole("region", { name: "Slowest requests" }).getByRole("row").filter({ hasText: digest });
+  assert.match(await row.textContent(), /^EVALSHA[0-9a-f]{40}-- Builds the monthly report\./);
+  await review(page, "workload-script");
+});
+
 test("buckets are listed with their kind, key count and size", async (t) => {
   for (const [bucket, keys] of Object.entries({ [MARKUP]: 1, carts: 2, jobs: 3 })) {
     for (let key = 0; key < keys; key++) await nodes.cli("write", "--bucket", bucket, `${key}`, "x".repeat(10_240));
@@ -80,10 +93,10 @@ test("buckets are listed with their kind, key count and size", async (t) => {
   await page.getByRole("region", { name: "Buckets" }).waitFor();
   const shown = (await rows(page, "Buckets")).filter(([name]) => name !== "default");
   assert.deepEqual(
-    shown.map(([name, kind, , , keys]) => `${name} ${kind} ${keys}`),
+    shown.map(([name, , kind, , , keys]) => `${name} ${kind} ${keys}`),
     ["jobs transactional 3", "carts merging 2", `${MARKUP} ordinary 1`],
   );
-  assert.match(shown[0][6], /^30\.\d\sKiB$/);
+  assert.match(shown[0][7], /^30\.\d\sKiB$/);
   await review(page, "buckets");
   await page.getByRole("link", { name: MARKUP }).click();
   await page.getByText("1 key", { exact: true }).waitFor();

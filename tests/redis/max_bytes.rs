@@ -90,8 +90,11 @@ async fn a_full_bucket_refuses_what_redis_refuses() {
         let (http, path) = (nodes.http(2), format!("/buckets/{bucket}/keys/e"));
         assert_eq!(http.ask("PUT", &path, JSON, "12345").await.status, 507);
         assert_eq!(http.ask("DELETE", &path, &[], "").await.status, 204);
-        let removal = format!("/ui/api/elements?bucket={bucket}&key=list&type=list&action=remove");
-        assert_eq!(http.ask("POST", &removal, &[], "name=0&old=y").await.status, 204);
+        let elements = format!("/ui/api/elements?bucket={bucket}&key=list&type=list");
+        let page = http.get(&elements).await.json();
+        let form = format!("name=0&digest={}", page["rows"][0]["digest"].as_str().unwrap());
+        assert_eq!(http.ask("POST", &format!("{elements}&action=add"), &[], "value=z").await.status, 507);
+        assert_eq!(http.ask("POST", &format!("{elements}&action=remove"), &[], &form).await.status, 204);
 
         nodes.set_bucket(&bucket, "max_bytes", "50kB").await;
         let elements = format!(" {}", "x".repeat(100)).repeat(1000);

@@ -10,7 +10,7 @@ use kv_core::access::{Need, Right};
 use kv_core::bucket::{BucketSettings, OnSiblings, QuorumSize};
 use kv_core::collection::AnyContents;
 use kv_core::key::Key;
-use kv_core::request::{Answer, Change, Condition, Edit, Lifetime, Operation, Options};
+use kv_core::request::{Answer, Change, Condition, Edit, Edited, Lifetime, Operation, Options};
 use kv_core::version::Context;
 use kv_json::collection::{Binary, CollectionJson};
 use kv_node::clients::access::Caller;
@@ -152,9 +152,6 @@ impl<'r> ObjectRequest<'r> {
 
     /// Reads the key, evaluates the preconditions and applies `change` with a compare-and-set. Retries on contention.
     async fn change_if(&self, key: &Key, change: Change, options: Options) -> HttpResult<Option<Bytes>> {
-        // Use the quorums of an ordinary write. An edit needs a majority in any case.
-        let (w, pw) = (options.w.or(Some(self.bucket.w)), options.pw.or(Some(self.bucket.pw)));
-        let options = Options { w, pw, ..options };
         let majority = Some(QuorumSize::Quorum);
         // The leader of a transactional bucket needs no lease.
         let strict = !self.bucket.transactions;
@@ -166,18 +163,33 @@ impl<'r> ObjectRequest<'r> {
                 return Err(found.not_found());
             }
             let condition = Condition::Unchanged { since: found.context };
-            let edit = Edit { condition, change: change.clone(), fetch: false, on_siblings: OnSiblings::Newest };
-            match self.backend.execute(self.caller, Operation::Edit { key: key.clone(), edit }, options.clone()).await?
-            {
-                Answer::Edited(edited) if edited.done => return Ok(edited.context),
-                Answer::Edited(_) => {}
-                Answer::Read { .. } | Answer::Written { .. } => return Err(unexpected_answer()),
+            let edited = self.change_once(key.clone(), condition, change.clone(), options.clone()).await?;
+            if edited.done {
+                return Ok(edited.context);
             }
         }
         Err(HttpError::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "too many concurrent writes to this key; nothing was written, retry later",
         ))
+    }
+
+    /// Applies `change` if `condition` holds.
+    pub(super) async fn change_once(
+        &self,
+        key: Key,
+        condition: Condition,
+        change: Change,
+        options: Options,
+    ) -> HttpResult<Edited> {
+        // Use the quorums of an ordinary write. An edit needs a majority in any case.
+        let options =
+            Options { w: options.w.or(Some(self.bucket.w)), pw: options.pw.or(Some(self.bucket.pw)), ..options };
+        let edit = Edit { condition, change, fetch: false, on_siblings: OnSiblings::Newest };
+        match self.backend.execute(self.caller, Operation::Edit { key, edit }, options).await? {
+            Answer::Edited(edited) => Ok(edited),
+            Answer::Read { .. } | Answer::Written { .. } => Err(unexpected_answer()),
+        }
     }
 
     /// The response for `returnbody=true`.

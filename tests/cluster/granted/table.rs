@@ -180,13 +180,13 @@ const HTTP: [(Takes, &str); 9] = [
     (
         WRITE,
         "PUT /buckets/{bucket}/keys/{key}; POST /buckets/{bucket}/keys/{key}; DELETE /buckets/{bucket}/keys/{key}; POST /buckets/{bucket}/keys;
-        PUT /riak/{bucket}/{key}; POST /riak/{bucket}/{key}; DELETE /riak/{bucket}/{key}; POST /riak/{bucket};
-        PUT /ui/api/key?bucket=b&key=k; DELETE /ui/api/key?bucket=b&key=k",
+        PUT /riak/{bucket}/{key}; POST /riak/{bucket}/{key}; DELETE /riak/{bucket}/{key}; POST /riak/{bucket}",
     ),
     (
         BOTH,
         "PUT /buckets/{bucket}/keys/{key}?returnbody=true; POST /buckets/{bucket}/datatypes;
         POST /buckets/{bucket}/datatypes/{key}; POST /buckets/{bucket}/counters/{key};
+        PUT /ui/api/key?bucket=b&key=k; DELETE /ui/api/key?bucket=b&key=k;
         PUT /ui/api/key?bucket=b&key=k&vtag=0; POST /ui/api/resolve?bucket=b&key=k;
         POST /ui/api/elements?bucket=b&key=k",
     ),

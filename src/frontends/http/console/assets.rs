@@ -21,6 +21,7 @@ const FILES: &[(&str, &str)] = embed![
     "buckets.js",
     "chart.js",
     "cluster.js",
+    "databases.js",
     "dom.js",
     "editor.js",
     "elements.js",

@@ -31,6 +31,8 @@ pub async fn session(backend: web::Data<Backend>, Authenticated(caller): Authent
         "user": caller.name(),
         "epoch": node.ring.load().ring.epoch.to_string(),
         "has_zones": has_zones(&node.ring.load().ring),
+        "databases": node.config.node.resp.databases,
+        "database_zero": kv_core::database::bucket_of(0),
         "can_watch": caller.could(Need::All(Right::Watch)),
         "unreachable": unreachable,
     })))
@@ -46,14 +48,17 @@ pub async fn cluster(backend: web::Data<Backend>, Authenticated(caller): Authent
     let options = problems::cli_options(&node);
     let links = node.broken_links();
     kv_diagnostics::advice::drop_findings_of_running_nodes(&mut report, &links);
-    let mut problems = problems::of_cluster(&report, &options);
+    let mut problems = Vec::from_iter(problems::of_outage(&node, &report, &links, &options));
+    problems.extend(problems::of_cluster(&report, &options));
     if report.session.is_some_and(|session| session.connected) || links.is_running(report.asked) {
         problems.extend(problems::of_recovery(&node, &options).await);
     }
-    document["problems"] = json!(problems);
     let (backup, places) = tokio::join!(node.gateway.backup_age(), node.gateway.backup_places());
+    let places = places.unwrap_or_default();
+    problems.extend(problems::of_backups(&places, node.env.wall_ms(), &options));
+    document["problems"] = json!(problems);
     document["backup"] = json!(backup);
-    document["archives"] = json!(places.unwrap_or_default().archives(node.env.wall_ms()));
+    document["archives"] = json!(places.archives(node.env.wall_ms()));
     if let Some(change) = &report.change {
         document["change"]["descriptions"] = change.actions.iter().map(ToString::to_string).collect();
         let left = remaining(&change.stores, &node.cluster_stats().await);

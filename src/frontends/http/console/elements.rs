@@ -5,15 +5,17 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::Bytes;
 use kv_core::access::{Need, Right};
 use kv_core::collection::Kind;
+use kv_core::compat::bucket_full;
 use kv_core::request::Options;
 use kv_core::sort::ColdSort;
+use kv_node::redis::script_cache::sha1_hex;
 use kv_redis::browse::{KeyClient, Response};
 use rand::{Rng, TryRngCore};
 use serde::Serialize;
 use serde_json::json;
 
 use super::query::Query;
-use super::values::open;
+use super::values::{open, open_for_change};
 use crate::auth::Authenticated;
 use crate::backend::Backend;
 use crate::error::{HttpError, HttpResult};
@@ -24,40 +26,51 @@ const PAGE_LEN: usize = 100;
 const DISPLAYED_BLOB_BYTES_MAX: u64 = 4 << 20;
 const GROUPS_MAX: usize = 1000;
 const CELL_BYTES_MAX: usize = 8 << 10;
+/// What a field of a stream entry costs besides its bytes, so that empty fields count towards the limit too.
+const FIELD_OVERHEAD_BYTES: usize = 16;
 
-// The scripts get an element's name or index, the value that the page shows, and the new value. They return 0 if the
-// element has changed.
-const SET_FIELD: &str = "
-    if redis.call('HGET', KEYS[1], ARGV[1]) ~= ARGV[2] then return 0 end
-    local at = redis.pcall('HPEXPIRETIME', KEYS[1], 'FIELDS', 1, ARGV[1])[1] or 0
-    redis.call('HSET', KEYS[1], ARGV[1], ARGV[3])
-    if at > 0 then redis.call('HPEXPIREAT', KEYS[1], at, 'FIELDS', 1, ARGV[1]) end
-    return 1";
-const SET_SCORE: &str = "
-    if redis.call('ZSCORE', KEYS[1], ARGV[1]) ~= ARGV[2] then return 0 end
-    local result = redis.pcall('ZADD', KEYS[1], ARGV[3], ARGV[1])
-    return result == 0 and 1 or result";
-const SET_INDEX: &str = "
-    if redis.call('LINDEX', KEYS[1], ARGV[1]) ~= ARGV[2] then return 0 end
-    return redis.call('LSET', KEYS[1], ARGV[1], ARGV[3])";
-/// Redis removes only by value, so the element first gets a unique one.
-const REMOVE_INDEX: &str = "#!lua flags=allow-oom
-    if redis.call('LINDEX', KEYS[1], ARGV[1]) ~= ARGV[2] then return 0 end
-    redis.call('LSET', KEYS[1], ARGV[1], ARGV[3])
-    return redis.call('LREM', KEYS[1], 1, ARGV[3])";
+const CHANGE: &str = include_str!("change_element.lua");
+/// A full bucket accepts removals.
+const REMOVAL: &str = concat!("#!lua flags=allow-oom\n", include_str!("change_element.lua"));
 
 #[derive(Serialize)]
 struct Row {
     cells: Vec<String>,
     /// The number of cells before the first one that is cut.
     whole: usize,
+    /// The condition of an edit or a removal.
+    digest: String,
 }
 
 impl Row {
-    fn new(cells: &[Bytes]) -> Row {
+    fn new(cells: &[Bytes], digest: String) -> Row {
         let whole = cells.iter().take_while(|cell| cell.len() <= CELL_BYTES_MAX).count();
-        Row { cells: cells.iter().map(|bytes| cut(bytes, CELL_BYTES_MAX)).collect(), whole }
+        Row { cells: cells.iter().map(|bytes| cut(bytes, CELL_BYTES_MAX)).collect(), whole, digest }
     }
+
+    fn of(cells: &[Bytes]) -> Row {
+        Row::new(cells, digest(cells))
+    }
+}
+
+/// `change_element.lua` computes the same. Unlike the cells, it also identifies an element that is cut.
+fn digest(cells: &[Bytes]) -> String {
+    cells.iter().fold(String::new(), |digest, cell| sha1_hex((digest + &sha1_hex(cell)).as_bytes()))
+}
+
+/// A stream entry's ID and number of fields, and then the names and values that start within `bytes_max`.
+pub fn entry_cells(id: String, words: &[Bytes], bytes_max: usize) -> Vec<String> {
+    let (fields, _) = words.as_chunks::<2>();
+    let mut cells = vec![id, fields.len().to_string()];
+    let mut bytes = 0;
+    for [name, value] in fields {
+        if bytes >= bytes_max {
+            break;
+        }
+        cells.extend([cut(name, bytes_max), cut(value, bytes_max)]);
+        bytes += name.len() + value.len() + FIELD_OVERHEAD_BYTES;
+    }
+    cells
 }
 
 /// Percent-encodes the start of `bytes`, without splitting a UTF-8 character.
@@ -114,14 +127,14 @@ pub async fn summary(mut client: KeyClient) -> HttpResult<Option<serde_json::Val
         for group in client.call("xinfo|groups", &[]).await?.items().iter().take(GROUPS_MAX).map(texts) {
             let field = |name| group.as_chunks().0.iter().find_map(|[known, value]| (*known == name).then_some(value));
             let fields = ["name", "last-delivered-id", "consumers", "pending"];
-            groups.push(Row::new(&fields.map(|name| field(name).cloned().unwrap_or_default())).cells);
+            groups.push(fields.map(|name| field(name).map_or(String::new(), |value| cut(value, CELL_BYTES_MAX))));
         }
     }
     Ok(Some(json!({ "type": kind.name(), "size": size, "rows": [], "groups": groups })))
 }
 
 /// The rows, and the cursor of the next page.
-type Page = (Vec<Vec<Bytes>>, Option<Bytes>);
+type Page = (Vec<Row>, Option<Bytes>);
 
 pub async fn page(
     backend: web::Data<Backend>,
@@ -134,13 +147,14 @@ pub async fn page(
     let client = backend.key_client(&caller, key, object.parameters.read(object.n)?)?;
     let (rows, cursor) = match requested_kind(&query)? {
         kind @ (Kind::Hash | Kind::Set) => scan(client, kind, query.get("cursor").unwrap_or(word(0))).await?,
-        kind @ (Kind::SortedSet | Kind::List) => {
-            range(client, kind, query.number("cursor")?.unwrap_or(0) as usize).await?
-        }
+        kind @ (Kind::SortedSet | Kind::List) => range(client, kind, first_index(&query)?).await?,
         _ => entries(client, query.get("cursor").unwrap_or("-".into())).await?,
     };
-    let rows = Vec::from_iter(rows.iter().map(|cells| Row::new(cells)));
     Ok(HttpResponse::Ok().json(json!({ "rows": rows, "cursor": cursor.map(|cursor| escape(&cursor)) })))
+}
+
+fn first_index(query: &Query) -> HttpResult<usize> {
+    Ok(query.number("cursor")?.unwrap_or(0).min(u32::MAX.into()) as usize)
 }
 
 async fn scan(mut client: KeyClient, kind: Kind, cursor: Bytes) -> HttpResult<Page> {
@@ -157,18 +171,20 @@ async fn scan(mut client: KeyClient, kind: Kind, cursor: Bytes) -> HttpResult<Pa
             .filter(|(_, at_ms)| !at_ms.starts_with(b"-"))
             .for_each(|(row, at_ms)| row.push(at_ms));
     }
-    Ok((rows, Some(next.text()).filter(|next| next != "0")))
+    Ok((rows.iter().map(|cells| Row::of(cells)).collect(), Some(next.text()).filter(|next| next != "0")))
 }
 
 /// Reads one element more than a page, to learn whether another page follows.
 async fn range(mut client: KeyClient, kind: Kind, start: usize) -> HttpResult<Page> {
-    let end = word(start.saturating_add(PAGE_LEN));
+    let end = word(start + PAGE_LEN);
     let mut rows = if kind == Kind::List {
         let elements = texts(&client.call("lrange", &[word(start), end.clone()]).await?);
-        Vec::from_iter(elements.into_iter().zip(start..).map(|(element, index)| vec![word(index), element]))
+        let of_page = digest(&elements);
+        let row = |(element, index)| Row::new(&[word(index), element], of_page.clone());
+        Vec::from_iter(elements.into_iter().zip(start..).map(row))
     } else {
         let members = texts(&client.call("zrange", &[word(start), end.clone(), "WITHSCORES".into()]).await?);
-        members.chunks(2).map(<[Bytes]>::to_vec).collect()
+        members.chunks(2).map(Row::of).collect()
     };
     let next = (rows.len() > PAGE_LEN).then_some(end);
     rows.truncate(PAGE_LEN);
@@ -179,15 +195,18 @@ async fn entries(mut client: KeyClient, start: Bytes) -> HttpResult<Page> {
     let mut rows = vec![];
     for entry in client.call("xrange", &[start, "+".into(), "COUNT".into(), word(PAGE_LEN + 1)]).await?.items() {
         let [id, fields] = entry.items() else { return Err(unexpected_answer()) };
-        let pairs = Vec::from_iter(texts(fields).chunks(2).map(|pair| pair.join(&b": "[..])));
-        rows.push(vec![id.text(), pairs.join(&b", "[..]).into()]);
+        if rows.len() == PAGE_LEN {
+            return Ok((rows, Some(id.text())));
+        }
+        let words = texts(fields);
+        let cells = entry_cells(escape(&id.text()), &words, CELL_BYTES_MAX);
+        rows.push(Row { cells, whole: 1, digest: digest(&[vec![id.text()], words].concat()) });
     }
-    let next = rows.get(PAGE_LEN).map(|row| row[0].clone());
-    rows.truncate(PAGE_LEN);
-    Ok((rows, next))
+    Ok((rows, None))
 }
 
-/// The body is a form with the element's `name`, its `old` value and its new `value`.
+/// The body is a form with the element's `name` or index, its new `value`, and the `digest` of its row. For a list, the
+/// query has the `cursor` of the row's page.
 pub async fn change(
     backend: web::Data<Backend>,
     Authenticated(caller): Authenticated,
@@ -195,37 +214,37 @@ pub async fn change(
     request: HttpRequest,
     body: web::Payload,
 ) -> HttpResult {
-    let (object, key) = open(&backend, &caller, &request, &query)?;
-    caller.may(Need::key(Right::Write, &key))?;
-    caller.may(Need::key(Right::Read, &key))?;
+    let (object, key) = open_for_change(&backend, &caller, &request, &query)?;
     let (kind, action) = (requested_kind(&query)?, query.require("action")?);
-    let body = backend.read_body(request.headers(), body).await?;
-    let form = Query::parse(str::from_utf8(&body).map_err(|_| HttpError::bad_request("the body must be a form"))?)?;
-    let [name, old, value] = ["name", "old", "value"].map(|field| form.get(field).unwrap_or_default());
-    let Options { r, pr, .. } = object.parameters.read(object.n)?;
-    let options = Options { r, pr, ..object.parameters.write(&object.bucket, object.n)? };
-    let mut client = backend.key_client(&caller, key, options)?;
-    let response = match (&action[..], kind) {
-        (b"add", Kind::Hash) => client.call("hsetnx", &[name, value]).await,
-        (b"add", Kind::Set) => client.call("sadd", &[name]).await,
-        (b"add", Kind::SortedSet) => client.call("zadd", &["NX".into(), value, name]).await,
-        (b"add", Kind::List) => client.call("rpush", &[value]).await,
-        (b"add", Kind::Stream) => client.call("xadd", &["*".into(), name, value]).await,
-        (b"edit", Kind::Hash) => client.eval(SET_FIELD, &[name, old, value]).await,
-        (b"edit", Kind::SortedSet) => client.eval(SET_SCORE, &[name, old, value]).await,
-        (b"edit", Kind::List) => client.eval(SET_INDEX, &[name, old, value]).await,
-        (b"remove", Kind::Hash) => client.call("hdel", &[name]).await,
-        (b"remove", Kind::Set) => client.call("srem", &[name]).await,
-        (b"remove", Kind::SortedSet) => client.call("zrem", &[name]).await,
-        (b"remove", Kind::List) => client.eval(REMOVE_INDEX, &[name, old, unique_value()]).await,
-        (b"remove", Kind::Stream) => client.call("xdel", &[name]).await,
+    let script = match (&action[..], kind) {
+        (b"remove", _) => REMOVAL,
+        (b"add", _) | (b"edit", Kind::Hash | Kind::SortedSet | Kind::List) => CHANGE,
         _ => return Err(HttpError::bad_request("action must be add, remove or, for a hash, zset or list, edit")),
     };
-    if response?.text() != "0" {
+    if action != "remove" && backend.with_node(|node| node.is_full(&key.bucket))? {
+        return Err(bucket_full(&key.bucket).into());
+    }
+    let body = backend.read_body(request.headers(), body).await?;
+    let form = Query::parse(str::from_utf8(&body).map_err(|_| HttpError::bad_request("the body must be a form"))?)?;
+    let [name, value, shown] = ["name", "value", "digest"].map(|field| form.get(field).unwrap_or_default());
+    if action != "add" && shown.is_empty() {
+        return Err(HttpError::bad_request("the digest of the element's row is required"));
+    }
+    let first = if kind == Kind::List { first_index(&query)? } else { 0 };
+    let arguments =
+        [kind.name().into(), action.clone(), name, value, shown, word(first), word(first + PAGE_LEN), unique_value()];
+    let Options { r, pr, .. } = object.parameters.read(object.n)?;
+    let options = Options { r, pr, ..object.parameters.write(&object.bucket, object.n)? };
+    if backend.key_client(&caller, key, options)?.eval(script, &arguments).await?.text() == "1" {
         return Ok(no_content().finish());
     }
-    let reason = if action == "add" { "exists already" } else { "has changed since it was read" };
-    Err(HttpError::new(StatusCode::CONFLICT, format!("the element {reason}; nothing was written, reload the key")))
+    let reason = match (&action[..], kind) {
+        (b"add", Kind::List | Kind::Stream) => "The key has expired or was deleted or replaced",
+        (b"add", _) => "The element exists already, or the key has expired or was deleted or replaced",
+        (_, Kind::List) => "The elements of this page have changed or moved since they were read",
+        _ => "The element has changed or expired since it was read",
+    };
+    Err(HttpError::new(StatusCode::CONFLICT, format!("{reason}; nothing was written.")))
 }
 
 fn unique_value() -> Bytes {

@@ -93,7 +93,8 @@ fn describe(key: &Listed, now_ms: u64) -> Option<serde_json::Value> {
     let value = key.values.first()?;
     let (kind, size, expires_ms) = if is_collection(value) {
         let root = Collection::decode(&value.bytes, || None).ok()?;
-        (root.kind().name(), root.len(), root.own_expiry(value.expires_ms))
+        let size = if root.kind().is_blob() { root.bytes() } else { root.len() };
+        (root.kind().name(), size, root.own_expiry(value.expires_ms))
     } else {
         ("string", value.bytes.len(), value.expires_ms)
     };

@@ -1,6 +1,9 @@
 //! The web console: a static page under `/ui/`, and the JSON that it reads under `/ui/api/`.
 //!
 //! The page is plain JavaScript modules in `assets/`, embedded as they are. `tests/console` lints and tests them.
+//!
+//! Every change names what the page showed, and is applied atomically only if that still holds: a whole key by its
+//! causal context (`values`), and an element by a digest (`elements`).
 
 mod assets;
 mod cluster;
@@ -10,6 +13,7 @@ mod history;
 mod keyspace;
 mod listing;
 pub(super) mod openapi;
+mod outage;
 mod problems;
 mod query;
 mod search;

@@ -10,15 +10,18 @@ pub fn paths() -> impl Iterator<Item = (String, Value)> {
     let on_key = |summary, parameters: &[&[&str]], statuses: &[u16]| {
         operation(summary, &[&["console-bucket", "console-key"], &parameters.concat()[..]].concat(), statuses)
     };
-    let mut put =
-        on_key("Write a value, or edit the sibling vtag", &[&write, &["vtag", "ttl_ms"]], &[204, 408, 409, 415]);
+    let mut put = on_key(
+        "Write a key that has no value, or edit the sibling vtag",
+        &[&write, &["vtag", "ttl_ms"]],
+        &[204, 408, 409, 415],
+    );
     put["requestBody"] = body("*/*");
     let download = on_key("Download the sibling vtag, or a collection", &[&read, &["vtag"]], &[200, 404, 409]);
     let keys = operation("List up to 200 keys", &["console-bucket", "prefix", "pattern", "details", "cursor"], &[200]);
     let elements = on_key("Get a page of a collection", &[&read, &["console-type", "cursor"]], &[200, 409]);
-    let summary =
-        "Change an element. The body is a form with its name or index as name, its old value as old, and value";
-    let mut change = on_key(summary, &[&read, &["w", "pw", "console-type", "console-action"]], &[204, 408, 409]);
+    let summary = "Change an element. The body is a form with its name or index as name, its row's digest, and value";
+    let mut change =
+        on_key(summary, &[&read, &["w", "pw", "console-type", "console-action", "cursor"]], &[204, 408, 409]);
     change["requestBody"] = body("*/*");
     let search = operation("Get the first 20 matches", &["console-bucket", "console-index", "console-query"], &[200]);
     let top = operation("Get the report of kv-cli top", &["node"], &[200]);
@@ -42,7 +45,7 @@ pub fn paths() -> impl Iterator<Item = (String, Value)> {
             json!({
                 "get": returning(on_key("Describe a key's values", &[&read, &["paged"]], &[200, 409]), key()),
                 "put": put,
-                "delete": on_key("Delete a key", &[&write], &[204, 404, 409, 412]),
+                "delete": on_key("Delete a key that is unchanged", &[&write], &[204, 409]),
             }),
         ),
         ("elements", json!({ "get": returning(elements, element_page()), "post": change })),
@@ -84,6 +87,8 @@ fn session() -> Value {
         ("user", nullable(string())),
         ("epoch", string()),
         ("has_zones", boolean()),
+        ("databases", described(integer(), "The number of Redis databases")),
+        ("database_zero", described(string(), "The bucket of Redis database 0; that of database N is dbN")),
         ("can_watch", boolean()),
         ("unreachable", described(nullable(array(integer())), "null without the watch or admin permission")),
     ])
@@ -200,9 +205,10 @@ fn workload() -> Value {
     let name = || described(nullable(string()), "Percent-encoded; null if there is none or the user may not read it");
     let client = || object([api(), ("host", string()), ("user", nullable(string())), ("name", string())]);
     let node = ["node", "requests_per_s", "connections", "connections_max", "refused_connections"];
-    let slow = object([
+    let mut slow = object([
         ("node", integer()),
         ("command", string()),
+        ("script", described(nullable(string()), "The digest of EVALSHA, or the function of FCALL")),
         ("bucket", name()),
         ("key", name()),
         ("duration_us", integer()),
@@ -210,6 +216,7 @@ fn workload() -> Value {
         ("address", string()),
         ("client", client()),
     ]);
+    slow["properties"]["source"] = described(nullable(string()), "The script's start, percent-encoded; needs admin");
     object([
         ("warming_up", boolean()),
         ("nodes", array(object(node.map(|field| (field, integer()))))),
@@ -241,11 +248,15 @@ fn keyspace() -> Value {
 fn indexes() -> Value {
     let unbuilt = json!({ "type": "number", "description": "The fraction that a build has yet to read" });
     let usage = object([("documents", integer()), ("failures", integer()), ("bytes", integer()), ("unbuilt", unbuilt)]);
-    array(object([("bucket", string()), ("name", string()), ("usage", nullable(usage))]))
+    let index = object([("bucket", string()), ("name", string()), ("usage", nullable(usage))]);
+    let unanswered = described(array(string()), "The buckets whose indexes are unknown");
+    object([("indexes", array(index)), ("unanswered", unanswered)])
 }
 
 fn search_result() -> Value {
-    object([("total", integer()), ("rows", array(object([("name", bytes()), ("fields", array(array(string())))])))])
+    let fields = described(array(array(string())), "The first 12");
+    let row = object([("name", bytes()), ("fields", fields), ("field_count", integer())]);
+    object([("total", integer()), ("rows", array(row))])
 }
 
 fn problems() -> Value {
@@ -254,6 +265,7 @@ fn problems() -> Value {
         ("summary", string()),
         ("details", array(string())),
         ("commands", array(string())),
+        ("outage", described(nullable(string()), "summary for the nodes that are down, detail for their effects")),
     ]))
 }
 
@@ -302,7 +314,9 @@ fn key_page() -> Value {
 
 fn element_page() -> Value {
     let whole = described(integer(), "The number of cells before the first one that is cut to 8 KiB");
-    object([("rows", array(object([("cells", array(bytes())), ("whole", whole)]))), ("cursor", cursor())])
+    let cells = described(array(bytes()), "For a stream: the ID, the number of fields, and their names and values");
+    let row = object([("cells", cells), ("whole", whole), ("digest", string())]);
+    object([("rows", array(row)), ("cursor", cursor())])
 }
 
 fn cursor() -> Value {
@@ -326,7 +340,7 @@ fn key() -> Value {
     let size = described(integer(), "Bytes of a string, or elements of a collection");
     let mut value = object([("size", size), ("written_ms", integer()), ("ttl_ms", nullable(integer()))]);
     value["oneOf"] = json!([text, collection]);
-    let context = described(nullable(string()), "For the X-Riak-Vclock header of a write");
+    let context = described(nullable(string()), "For the X-Riak-Vclock header of a change, if there are values");
     object([("context", context), ("values", array(value)), ("can_write", boolean())])
 }
 

@@ -1,9 +1,10 @@
 //! What the overview lists first: everything that `kv-cli cluster status` and `kv-cli status` would point out.
 
+use kv_coordination::registry::BackupPlaces;
 use kv_core::containment;
-use kv_core::recovery::Step;
-use kv_diagnostics::advice::format::{count, expiry, quoted};
-use kv_diagnostics::advice::{Advice, advise, steps};
+use kv_core::recovery::{BrokenLinks, Step};
+use kv_diagnostics::advice::format::{count, expiry, quoted, uptime};
+use kv_diagnostics::advice::{Advice, advise, has_leader, steps};
 use kv_diagnostics::redundancy::single_points;
 use kv_diagnostics::resharding;
 use kv_diagnostics::{groups, impairments, internal_errors};
@@ -13,12 +14,26 @@ use kv_wire::report::{ClusterReport, Finding};
 use kv_wire::sample::Sample;
 use serde::Serialize;
 
+use super::outage::{self, Outage};
+
+/// The alert `KvArchiveOld` fires after the same time.
+const ARCHIVE_AGE_S_MAX: u64 = 300;
+
 #[derive(Serialize)]
 pub struct Problem {
     severity: Severity,
     summary: String,
     details: Vec<String>,
     commands: Vec<String>,
+    outage: Option<OutageRole>,
+}
+
+/// While nodes are down, the page shows one summary, and the details only on request.
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum OutageRole {
+    Summary,
+    Detail,
 }
 
 #[derive(Clone, Copy, Serialize)]
@@ -33,11 +48,15 @@ enum Severity {
 
 impl Problem {
     fn new(severity: Severity, summary: String, detail: &str, command: String) -> Problem {
-        Problem { severity, summary, details: vec![detail.into()], commands: vec![command] }
+        Problem { severity, summary, details: vec![detail.into()], commands: vec![command], outage: None }
     }
 
     fn from_advice(severity: Severity, Advice { summary, details, commands }: Advice) -> Problem {
-        Problem { severity, summary, details, commands }
+        Problem { severity, summary, details, commands, outage: None }
+    }
+
+    fn detail_of_outage(self) -> Problem {
+        Problem { outage: Some(OutageRole::Detail), ..self }
     }
 }
 
@@ -48,13 +67,53 @@ pub fn cli_options(node: &NodeHandle) -> String {
     own.map(|member| format!(" --servers {}", quoted(&member.address))).unwrap_or_default()
 }
 
+pub fn of_outage(node: &NodeHandle, report: &ClusterReport, links: &BrokenLinks, options: &str) -> Option<Problem> {
+    let Outage { advice, fails_requests } = outage::describe(&node.ring.load(), report, links, options)?;
+    let severity = if fails_requests { Severity::Critical } else { Severity::Warning };
+    Some(Problem { outage: Some(OutageRole::Summary), ..Problem::from_advice(severity, advice) })
+}
+
 pub fn of_cluster(report: &ClusterReport, options: &str) -> Vec<Problem> {
-    let describe = |finding: &Finding| Problem::from_advice(severity(finding), advise(finding, report, options));
+    let describe = |finding: &Finding| {
+        let problem = Problem::from_advice(severity(finding), advise(finding, report, options));
+        if follows_from_outage(finding, report) { problem.detail_of_outage() } else { problem }
+    };
     let mut problems = Vec::from_iter(report.findings.iter().map(describe));
     for member in report.members.iter().filter(|member| member.up) {
         let Some(skew) = &member.trouble else { continue };
         let (summary, detail) = (format!("Node {}: {skew}", member.node), "Enable time synchronization on its host:");
         problems.push(Problem::new(Severity::Warning, summary, detail, "timedatectl set-ntp true".into()));
+    }
+    problems
+}
+
+fn follows_from_outage(finding: &Finding, report: &ClusterReport) -> bool {
+    match finding {
+        Finding::NodeDown { .. } | Finding::NodeUnreached { .. } | Finding::NoVoterToSpare { .. } => true,
+        Finding::LeaseEnds { .. } | Finding::LeaseOver | Finding::NoSession => !has_leader(report),
+        _ => false,
+    }
+}
+
+pub fn of_backups(places: &BackupPlaces, now_ms: u64, options: &str) -> Vec<Problem> {
+    let mut problems = vec![];
+    for archive in places.archives(now_ms).iter().filter(|archive| archive.age_s > ARCHIVE_AGE_S_MAX) {
+        let place = archive.place.escape_debug();
+        let age = uptime(archive.age_s);
+        let summary = match archive.window.from_ms {
+            Some(_) => format!("The archive {place} has recorded nothing for {age}."),
+            None => format!("The archive {place} has no recovery window after {age}."),
+        };
+        let detail = "Recent writes cannot be restored from it. Start `kv-cli backup --follow` again, or read its log; \
+                      a large first base can take this long. Only if the archiver is retired, run:";
+        let command = format!("kv-cli{options} backups {} --forget", quoted(&archive.place));
+        problems.push(Problem::new(Severity::Warning, summary, detail, command));
+    }
+    for (place, _) in places.places.iter().filter(|(_, record)| record.pruning_failed) {
+        let summary = format!("Old backups in {} could not be deleted.", place.escape_debug());
+        let detail = "The place will fill up. Read the log of its backup schedule. To list its backups:";
+        let command = format!("kv-cli{options} backups {}", quoted(place));
+        problems.push(Problem::new(Severity::Warning, summary, detail, command));
     }
     problems
 }
@@ -112,8 +171,10 @@ pub async fn of_resharding(node: &NodeHandle, shards: &[ShardReport], options: &
 
 pub fn of_group(group: &GroupReport, shards: &[ShardReport], are_all_up: bool, options: &str) -> Option<Problem> {
     let advice = groups::advise(group, shards, are_all_up, options)?;
-    let severity = if group.leader.is_some() { Severity::Warning } else { Severity::Critical };
-    Some(Problem::from_advice(severity, advice))
+    Some(match group.leader {
+        Some(_) => Problem::from_advice(Severity::Warning, advice).detail_of_outage(),
+        None => Problem::from_advice(Severity::Critical, advice),
+    })
 }
 
 pub async fn of_redundancy(
@@ -126,7 +187,8 @@ pub async fn of_redundancy(
     let Some(ring) = node.ring_report().await else { return vec![] };
     let up = samples.iter().map(|sample| sample.status.node).collect();
     let points = single_points(&ring, node.gateway.service().as_ref(), groups, shards, &up);
-    points.iter().map(|point| Problem::from_advice(Severity::Warning, point.advise(options))).collect()
+    let problems = points.iter().map(|point| Problem::from_advice(Severity::Warning, point.advise(options)));
+    problems.map(Problem::detail_of_outage).collect()
 }
 
 /// Covers only this node's clients, because the released `Sample` cannot carry the counts of other nodes.

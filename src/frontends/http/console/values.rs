@@ -7,7 +7,8 @@ use bytes::Bytes;
 use kv_core::access::{Need, Right};
 use kv_core::collection::{AnyContents, Contents, GroupContents};
 use kv_core::key::Key;
-use kv_core::request::{Operation, Value};
+use kv_core::request::{Change, Condition, Failure, Lifetime, Value};
+use kv_core::version::Context;
 use kv_node::clients::access::Caller;
 use kv_redis::collections::is_collection;
 use serde_json::json;
@@ -114,10 +115,9 @@ fn preview_collection(contents: AnyContents) -> Bytes {
         AnyContents::ExpiringHash(fields) => table(fields, |(field, value, at_ms)| {
             vec![cell(field), cell(value), at_ms.map(|at_ms| at_ms.to_string()).unwrap_or_default()]
         }),
-        AnyContents::Stream(stream) => table(&stream.entries, |(id, words)| {
-            let pairs = Vec::from_iter(words.chunks(2).map(|pair| pair.join(&b": "[..])));
-            vec![id.to_string(), cell(&pairs.join(&b", "[..]))]
-        }),
+        AnyContents::Stream(stream) => {
+            table(&stream.entries, |(id, words)| elements::entry_cells(id.to_string(), words, PREVIEW_ELEMENT_BYTES))
+        }
         _ => (0, vec![]),
     };
     let mut shown = json!({ "type": contents.kind().name(), "size": size, "rows": rows, "groups": [] });
@@ -158,7 +158,8 @@ pub async fn download(
         .body(value.bytes))
 }
 
-/// With `vtag`, this is an edit of that sibling: it keeps the other metadata, and the TTL unless `ttl_ms` is given.
+/// Without a causal context, the key must have no value. With `vtag`, this is an edit of that sibling: it keeps the
+/// other metadata, and the TTL unless `ttl_ms` is given.
 pub async fn write(
     backend: web::Data<Backend>,
     Authenticated(caller): Authenticated,
@@ -166,10 +167,9 @@ pub async fn write(
     request: HttpRequest,
     body: web::Payload,
 ) -> HttpResult {
-    let (object, key) = open(&backend, &caller, &request, &query)?;
-    caller.may(Need::key(Right::Write, &key))?;
+    let (object, key) = open_for_change(&backend, &caller, &request, &query)?;
     let (sent, ttl_ms) = (Metadata::of(request.headers())?, query.number("ttl_ms")?);
-    let bytes = backend.read_value(&key.bucket, request.headers(), body).await?;
+    let value = backend.read_value(&key.bucket, request.headers(), body).await?;
     let (metadata, expires_ms) = match &object.parameters.vtag {
         None => (Some(sent.encode()), None),
         Some(tag) => {
@@ -178,28 +178,26 @@ pub async fn write(
             (retyped.map(|retyped| retyped.encode()).or(metadata), expires_ms)
         }
     };
-    let ttl_ms = match ttl_ms {
-        Some(0) => None,
-        Some(ttl_ms) => Some(ttl_ms),
+    let lifetime = match ttl_ms {
+        Some(0) => Lifetime::Unlimited,
+        Some(ttl_ms) => Lifetime::Ms(ttl_ms),
         None => time_left(&backend, expires_ms)?,
     };
-    put(&object, key, bytes, metadata, ttl_ms).await
+    change_as_shown(&object, key, Change::Put { value, metadata, lifetime }).await
 }
 
-/// Replaces the siblings that the context covers with one of them, including its metadata and TTL.
+/// Replaces the siblings with one of them, including its metadata and TTL.
 pub async fn resolve(
     backend: web::Data<Backend>,
     Authenticated(caller): Authenticated,
     query: Query,
     request: HttpRequest,
 ) -> HttpResult {
-    let (object, key) = open(&backend, &caller, &request, &query)?;
-    caller.may(Need::key(Right::Write, &key))?;
-    caller.may(Need::key(Right::Read, &key))?;
-    let tag = object.parameters.vtag.as_ref().filter(|_| request.headers().contains_key(VCLOCK));
-    let tag = tag.ok_or_else(|| HttpError::bad_request("vtag and the X-Riak-Vclock header are required"))?;
+    let (object, key) = open_for_change(&backend, &caller, &request, &query)?;
+    let tag = object.parameters.vtag.as_ref().ok_or_else(|| HttpError::bad_request("vtag is required"))?;
     let Value { bytes, metadata, expires_ms, .. } = find_sibling(&object, &key, tag).await?;
-    put(&object, key, bytes, metadata, time_left(&backend, expires_ms)?).await
+    let lifetime = time_left(&backend, expires_ms)?;
+    change_as_shown(&object, key, Change::Put { value: bytes, metadata, lifetime }).await
 }
 
 pub async fn delete(
@@ -208,30 +206,59 @@ pub async fn delete(
     query: Query,
     request: HttpRequest,
 ) -> HttpResult {
-    let (object, key) = open(&backend, &caller, &request, &query)?;
-    object.delete(key).await
+    let (object, key) = open_for_change(&backend, &caller, &request, &query)?;
+    required_context(&object)?;
+    change_as_shown(&object, key, Change::Delete).await
 }
 
+/// The result of a conditional change reveals something about the value, so it needs both permissions.
+pub fn open_for_change<'r>(
+    backend: &'r Backend,
+    caller: &'r Caller,
+    request: &'r HttpRequest,
+    query: &Query,
+) -> HttpResult<(ObjectRequest<'r>, Key)> {
+    let (object, key) = open(backend, caller, request, query)?;
+    caller.may(Need::key(Right::Write, &key))?;
+    caller.may(Need::key(Right::Read, &key))?;
+    Ok((object, key))
+}
+
+fn required_context(object: &ObjectRequest) -> HttpResult<Bytes> {
+    context(object.headers, &VCLOCK)?.ok_or_else(|| HttpError::bad_request("the X-Riak-Vclock header is required"))
+}
+
+/// Expiry gives a key no new version, so only this read keeps an edit from recreating an expired value.
 async fn find_sibling(object: &ObjectRequest<'_>, key: &Key, tag: &str) -> HttpResult<Value> {
-    let values = object.fetch_any(key.clone(), None).await?.values;
-    let changed = "the value has changed or expired since it was read; nothing was written, read the key again";
-    let found = values.into_iter().find(|value| !is_collection(value) && vtag(value) == tag);
-    found.ok_or_else(|| HttpError::new(StatusCode::CONFLICT, changed))
+    let decode = |context: &Bytes| Context::decode(context, key).map_err(|bad| Failure::BadContext(bad.to_string()));
+    let shown = decode(&required_context(object)?)?;
+    let found = object.fetch_any(key.clone(), None).await?;
+    // An older version can have the same tag and another TTL.
+    if !found.context.as_ref().map(decode).transpose()?.is_some_and(|context| context.dominates(&shown)) {
+        return Err(key_changed());
+    }
+    found.values.into_iter().find(|value| !is_collection(value) && vtag(value) == tag).ok_or_else(key_changed)
 }
 
-fn time_left(backend: &Backend, expires_ms: Option<u64>) -> HttpResult<Option<u64>> {
-    backend.with_node(|node| expires_ms.map(|expires_ms| expires_ms.saturating_sub(node.env.wall_ms()).max(1)))
+/// `Lifetime::Same` would give no TTL to a value that expires before the change runs.
+fn time_left(backend: &Backend, expires_ms: Option<u64>) -> HttpResult<Lifetime> {
+    let now_ms = backend.with_node(|node| node.env.wall_ms())?;
+    Ok(expires_ms.map_or(Lifetime::Unlimited, |at_ms| Lifetime::Ms(at_ms.saturating_sub(now_ms).max(1))))
 }
 
-async fn put(
-    object: &ObjectRequest<'_>,
-    key: Key,
-    value: Bytes,
-    metadata: Option<Bytes>,
-    ttl_ms: Option<u64>,
-) -> HttpResult {
-    let (options, context) = (object.parameters.write(&object.bucket, object.n)?, context(object.headers, &VCLOCK)?);
-    let put = Operation::Put { key, value, metadata, context, ttl_ms, blind: None };
-    object.backend.execute(object.caller, put, options).await?;
-    Ok(no_content().finish())
+/// A compare-and-set with the request's causal context. Without one, the key must have no value.
+async fn change_as_shown(object: &ObjectRequest<'_>, key: Key, change: Change) -> HttpResult {
+    let condition = match context(object.headers, &VCLOCK)? {
+        Some(shown) => Condition::Unchanged { since: Some(shown) },
+        None => Condition::Absent,
+    };
+    let options = object.parameters.write(&object.bucket, object.n)?;
+    match object.change_once(key, condition, change, options).await?.done {
+        true => Ok(no_content().finish()),
+        false => Err(key_changed()),
+    }
+}
+
+fn key_changed() -> HttpError {
+    HttpError::new(StatusCode::CONFLICT, "The key has changed or expired since it was read; nothing was written.")
 }

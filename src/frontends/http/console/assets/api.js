@@ -65,7 +65,7 @@ export async function get(path, query, timeoutMs) {
  * @property {ZonePair[]} zones
  * @property {Workload} workload
  * @property {Keyspace} keyspace
- * @property {IndexReport[]} indexes
+ * @property {IndexList} indexes
  * @property {SearchResult} search
  * @property {ElementPage} elements
  * @property {RingReport} ring

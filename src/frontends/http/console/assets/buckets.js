@@ -1,6 +1,7 @@
 // The buckets with their kind, key count and size.
 
 import { get } from "./api.js";
+import { databaseOf } from "./databases.js";
 import { badge, bar, h, hint, patch, route, table, unavailable } from "./dom.js";
 import { bytes, count, whole } from "./format.js";
 import { toText } from "./names.js";
@@ -42,6 +43,7 @@ export class BucketsView {
         "Buckets",
         [
           ["Bucket", "data"],
+          ["Redis database"],
           ["Kind"],
           ["Locality"],
           ["Replicas", "number"],
@@ -51,19 +53,36 @@ export class BucketsView {
           ["Limit", "number"],
           ["At the limit"],
         ],
-        buckets.map(row),
+        buckets.map((bucket) => row(bucket, this.cluster.session)),
       ),
       hint("Sizes count one replica. Change a bucket with ", h("code", {}, "kv-cli bucket set"), "."),
     );
   }
 }
 
-/** @param {BucketSummary} bucket */
-function row({ name, kind, shards = 0, locality, replicas, keys, expiring, bytes: size, max_bytes: limit, eviction }) {
+/**
+ * @param {BucketSummary} bucket
+ * @param {Session | null} session
+ */
+function row(bucket, session) {
+  const {
+    name,
+    kind,
+    shards = 0,
+    locality,
+    replicas,
+    keys,
+    expiring,
+    bytes: size,
+    max_bytes: limit,
+    eviction,
+  } = bucket;
+  const database = databaseOf(toText(name), session);
   const isFull = limit !== null && (size ?? 0) >= limit;
   const refusal = isFull ? badge("critical", "refusing writes") : "refuse writes";
   return [
     h("a", { href: route("keys", { bucket: toText(name) }) }, toText(name)),
+    database === null ? "–" : String(database),
     shards > 1 ? `${kind}, ${shards} shards` : kind,
     locality,
     whole(replicas),

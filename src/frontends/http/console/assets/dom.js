@@ -1,5 +1,7 @@
 // Builds elements. Strings always become text nodes, so no data is ever parsed as markup.
 
+import { count } from "./format.js";
+
 /** @typedef {Node | string | null | undefined | false} Child */
 /** @typedef {Record<string, string | number | boolean | undefined>} Attributes */
 /** @typedef {[heading: string, className?: string]} Column */
@@ -150,6 +152,17 @@ export function tableSection(title, columns, rows, { empty = "", note = "" } = {
   return h("section", { class: "titled" }, h("h2", {}, `${title} `, h("small", {}, note)), content);
 }
 
+/**
+ * The first fields of a stream entry or a search result.
+ * @param {Child[][]} pairs
+ * @param {number} total
+ */
+export function fieldList(pairs, total) {
+  const items = pairs.flatMap(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]);
+  const omitted = total - pairs.length;
+  return h("div", {}, h("dl", { class: "pairs" }, ...items), omitted > 0 && hint(count(omitted, "more field")));
+}
+
 /** @param {string[][]} entries Pairs of a name and a text. */
 export function facts(entries) {
   return h("dl", { class: "facts" }, ...entries.flatMap(([name, text]) => [h("dt", {}, name), h("dd", {}, text)]));
@@ -199,6 +212,16 @@ export function hint(...children) {
 /** @param {unknown} error */
 export function errorMessage(error) {
   return h("p", { class: "message critical", role: "alert" }, error instanceof Error ? error.message : String(error));
+}
+
+/**
+ * The error of a change, after which the page may no longer show what is stored.
+ * @param {Error} error
+ * @param {() => void} onReload
+ */
+export function refusal(error, onReload) {
+  const text = h("span", { role: "alert" }, error.message);
+  return h("div", { class: "message critical refusal", tabindex: -1 }, text, button("Reload", onReload));
 }
 
 /**

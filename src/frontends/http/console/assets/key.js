@@ -1,7 +1,8 @@
 // The open key: its values, and the actions that change it.
 
 import { get, request, url } from "./api.js";
-import { button, errorMessage, field, fill, h, hint, route, select } from "./dom.js";
+import { bucketLabel } from "./databases.js";
+import { button, errorMessage, field, fill, h, hint, patch, refusal, route, select } from "./dom.js";
 import { editor } from "./editor.js";
 import { Elements } from "./elements.js";
 import { fromText } from "./names.js";
@@ -20,6 +21,7 @@ export class KeyPanel {
     sloppy_quorum: select({ "": "default", true: "allowed", false: "refused" }),
   };
   #heading = h("h2", { class: "name", tabindex: -1 });
+  #place = h("div", { class: "muted" });
   #message = h("div", { role: "status" });
   #content = h("fieldset", { class: "stack tight" });
   /** @type {Elements | null} Outlives a change, so that its page stays open. */
@@ -35,7 +37,20 @@ export class KeyPanel {
     const { r, w, pr, pw, sloppy_quorum } = this.#quorums;
     const sizes = [field("R", r), field("W", w), field("PR", pr), field("PW", pw), field("Fallbacks", sloppy_quorum)];
     const options = h("details", {}, h("summary", {}, "Quorum options"), h("div", { class: "fields" }, ...sizes));
-    this.element = h("div", { class: "stack tight" }, this.#heading, this.#message, this.#content, options);
+    this.element = h(
+      "div",
+      { class: "stack tight" },
+      this.#heading,
+      this.#place,
+      this.#message,
+      this.#content,
+      options,
+    );
+  }
+
+  /** @param {Session | null} session */
+  update(session) {
+    patch(this.#place, this.#key && `in bucket ${bucketLabel(this.#bucket, session)}`);
   }
 
   /**
@@ -76,13 +91,19 @@ export class KeyPanel {
       this.#showKey(described);
       return;
     }
-    const unread = { context: null, values: [], can_write: true };
-    const write = button("Write without reading", () => this.#edit(unread, null, () => this.#read()));
-    this.#show(errorMessage(described), h("div", { class: "row" }, this.#reloadButton(), write));
+    this.#show(errorMessage(described), h("div", { class: "row" }, this.#reloadButton()));
+  }
+
+  /** A collection stays at its page. */
+  #reload() {
+    fill(this.#message);
+    this.#heading.focus();
+    this.#content.disabled = true;
+    this.#read();
   }
 
   #reloadButton() {
-    return button("Reload", () => this.open(this.#bucket, this.#key));
+    return button("Reload", () => this.#reload());
   }
 
   /** @param {KeyDescription} key */
@@ -142,6 +163,7 @@ export class KeyPanel {
       () => this.#query,
       () => fill(this.#message),
       onChange,
+      () => this.#reload(),
     );
     this.#elements = elements;
     return elements;
@@ -160,7 +182,7 @@ export class KeyPanel {
 
   /**
    * @param {KeyDescription} key
-   * @param {StringValue | null} base
+   * @param {StringValue} base
    * @param {() => void} onCancel
    */
   #edit(key, base, onCancel) {
@@ -200,16 +222,17 @@ export class KeyPanel {
   }
 
   /**
-   * Sends a change with the causal context that was read, so that it replaces only the values that the user has seen.
+   * Sends a change with the causal context that was read, or with none if the key had no value. The node refuses it
+   * if the key is no longer so.
    * @param {KeyDescription} key
    * @param {string} path
    * @param {Record<string, string>} query
    * @param {{ method: string, body?: BodyInit, headers?: Record<string, string> }} init
    * @param {string} done
    */
-  async #change({ context }, path, query, init, done) {
+  async #change({ context, values }, path, query, init, done) {
     const [turn, key] = [++this.#turn, this.#key];
-    const headers = { ...init.headers, ...(context ? { "X-Riak-Vclock": context } : {}) };
+    const headers = { ...init.headers, ...(context && values.length ? { "X-Riak-Vclock": context } : {}) };
     const address = url(path, { ...this.#query, ...query });
     fill(this.#message);
     this.#content.disabled = true;
@@ -221,7 +244,10 @@ export class KeyPanel {
     if (result instanceof Error) {
       // The form keeps what the user typed.
       this.#content.disabled = false;
-      fill(this.#message, errorMessage(result));
+      fill(
+        this.#message,
+        refusal(result, () => this.#reload()),
+      );
       this.#heading.focus();
       return;
     }

@@ -1,17 +1,22 @@
 // The key browser: a list by bucket and prefix or pattern, next to the open key.
 
 import { get } from "./api.js";
+import { databaseNote, databaseOf } from "./databases.js";
 import { badge, button, errorMessage, field, fill, form, h, nameInput, patch, route } from "./dom.js";
-import { bytes, count, duration } from "./format.js";
+import { bytes, clock, count, duration } from "./format.js";
 import { KeyPanel } from "./key.js";
-import { fromText, toText } from "./names.js";
+import { fromPattern, fromText, toText } from "./names.js";
 import { COLUMNS } from "./value.js";
+
+/** @import { Cluster } from "./cluster.js" */
 
 /** Keys to load before the user must ask for more. */
 const BATCH = 200;
 /** A prefix with one of these is a glob pattern. */
 const WILDCARD = /[*?[]/;
 const COLLATOR = new Intl.Collator("en", { numeric: true });
+/** @type {Record<string, string>} */
+const TYPE_NAMES = { "ReJSON-RL": "JSON", "MBbloom--": "Bloom" };
 
 /** @typedef {{ bucket: string, prefix: string, names: Map<string, KeyDetails | null>, cursor: string | null }} Listing */
 
@@ -19,17 +24,21 @@ const COLLATOR = new Intl.Collator("en", { numeric: true });
 export class KeysView {
   #bucket = nameInput({ list: "buckets", placeholder: "default" });
   #buckets = h("datalist", { id: "buckets" });
+  #database = h("div");
   #prefix = nameInput({ placeholder: "*" });
   #key = nameInput({ required: true });
   #list = h("ul", { class: "keys", "aria-label": "Keys" });
   #status = h("div", { class: "muted", role: "status" });
+  #age = h("span", { class: "muted" });
   #more = button("Load more", () => this.#load());
   #panel = new KeyPanel((bucket, key, details) => this.#onKeyChanged(bucket, key, details));
   /** @type {Listing} */
   #listing = { bucket: "", prefix: "", names: new Map(), cursor: null };
   #openKey = "";
 
-  constructor() {
+  /** @param {Cluster} cluster */
+  constructor(cluster) {
+    this.cluster = cluster;
     const filter = h(
       "div",
       { class: "fields" },
@@ -49,7 +58,7 @@ export class KeysView {
       { class: "headings", "aria-hidden": "true" },
       ...["Key", "Type", "Size", "TTL"].map((text) => h("span", {}, text)),
     );
-    const footer = h("div", { class: "row" }, this.#status, this.#more);
+    const footer = h("div", { class: "row" }, this.#status, this.#age, this.#more);
     this.element = h(
       "div",
       { class: "columns browser" },
@@ -57,6 +66,7 @@ export class KeysView {
         "section",
         { class: "card stack tight", "aria-label": "Key list" },
         form(() => go(""), filter, this.#buckets),
+        this.#database,
         h("div", { class: "listing" }, headings, this.#list),
         footer,
       ),
@@ -70,33 +80,44 @@ export class KeysView {
     this.#list.addEventListener("keydown", (event) => this.#moveFocus(event));
   }
 
-  update() {}
+  update() {
+    const { session } = this.cluster;
+    patch(this.#database, databaseNote(this.#listing.bucket, session));
+    this.#panel.update(session);
+  }
 
   /** @param {URLSearchParams} parameters */
-  navigate(parameters) {
+  navigate(parameters, isEntering = false) {
     const [bucket, prefix] = [parameters.get("bucket") || "default", parameters.get("prefix") ?? ""];
     // The browser suggests only the buckets that contain the input's text, so the default stays a placeholder.
     [this.#bucket.value, this.#prefix.value] = [bucket === "default" ? "" : bucket, prefix];
     this.#openKey = this.#key.value = parameters.get("key") ?? "";
-    if (bucket !== this.#listing.bucket || prefix !== this.#listing.prefix) {
+    if (isEntering || bucket !== this.#listing.bucket || prefix !== this.#listing.prefix) {
       this.#listing = { bucket, prefix, names: new Map(), cursor: "" };
+      fill(this.#age, `· listed at ${clock(Date.now())}`);
       this.#showList();
       this.#load();
       this.#loadBuckets();
     }
     this.#markOpenKey();
     this.#panel.open(bucket, this.#openKey);
+    this.update();
   }
 
   async #loadBuckets() {
     // The names are only suggestions, and the key list reports the same errors.
     const found = await get("buckets").catch(() => null);
-    fill(this.#buckets, ...(found?.buckets ?? []).map((name) => h("option", { value: toText(name) })));
+    const option = (/** @type {string} */ name) => {
+      const database = databaseOf(name, this.cluster.session);
+      return h("option", { value: name, label: database !== null && `Redis database ${database}` });
+    };
+    fill(this.#buckets, ...(found?.buckets ?? []).map(toText).map(option));
   }
 
   async #load() {
     const listing = this.#listing;
-    const filter = { [WILDCARD.test(listing.prefix) ? "pattern" : "prefix"]: fromText(listing.prefix) };
+    const isPattern = WILDCARD.test(listing.prefix);
+    const filter = { [isPattern ? "pattern" : "prefix"]: (isPattern ? fromPattern : fromText)(listing.prefix) };
     const wanted = listing.names.size + BATCH;
     this.#more.hidden = true;
     fill(this.#status, "Listing…");
@@ -170,7 +191,7 @@ function detailCells(details) {
   if (!details) return [];
   const { type, size, ttl_ms: ttlMs, siblings } = details;
   return [
-    h("span", {}, siblings > 1 ? badge("warning", "siblings") : type),
+    h("span", {}, siblings > 1 ? badge("warning", "siblings") : (TYPE_NAMES[type] ?? type)),
     h("span", {}, type in COLUMNS ? count(size, "item") : bytes(size)),
     h("span", {}, ttlMs === null ? "–" : duration(Math.ceil(ttlMs / 1000))),
   ];

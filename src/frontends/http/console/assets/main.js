@@ -22,7 +22,7 @@ const views = new Map(
     workload: new WorkloadView(cluster),
     buckets: new BucketsView(cluster),
     ring: new RingView(cluster),
-    keys: new KeysView(),
+    keys: new KeysView(cluster),
     search: new SearchView(cluster),
   }),
 );
@@ -43,12 +43,13 @@ function navigate() {
   for (const link of find("nav").querySelectorAll("a")) {
     link.setAttribute("aria-current", link.hash === `#${name}` ? "page" : "false");
   }
-  if (view !== current) find("main").replaceChildren(view.element);
+  const isEntering = view !== current;
+  if (isEntering) find("main").replaceChildren(view.element);
   current = view;
   cluster.needsRing = name === "ring";
   if (cluster.needsRing) cluster.refresh();
   cluster.unfollow();
-  view.navigate(new URLSearchParams(query));
+  view.navigate(new URLSearchParams(query), isEntering);
   update();
 }
 
@@ -68,7 +69,9 @@ function update() {
   if (session) {
     document.title = `${session.cluster} · KV console`;
     patch(find("#cluster"), session.cluster);
-    const state = failure ? badge("critical", "stale") : badge("good", "live");
+    // Keys and search results are read only on request.
+    const isPolled = !(current instanceof KeysView || current instanceof SearchView);
+    const state = failure ? badge("critical", "stale") : badge("good", isPolled ? "live" : "connected");
     patch(find("#connection"), `${session.user ? `${session.user} on ` : ""}node ${session.node} `, state);
   }
   current?.update();

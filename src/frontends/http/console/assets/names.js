@@ -1,5 +1,5 @@
-// Names and values are arbitrary bytes. The API percent-encodes them. The page shows and accepts them as text in which
-// \xff is one byte and \\ is a backslash.
+// Names and values are arbitrary bytes. The API percent-encodes them. The page shows and accepts names, and elements
+// that are not plain text, in a form in which \xff is one byte and \\ is a backslash.
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
@@ -54,4 +54,32 @@ export function fromText(text) {
     if (digits) return `%${digits}`;
     return Array.from(encoder.encode(match === "\\\\" ? "\\" : match), (byte) => `%${hex(byte)}`).join("");
   });
+}
+
+/**
+ * The bytes as text without escapes, or null if a text area could not show and return all of them.
+ * @param {string} encoded
+ */
+export function toPlain(encoded) {
+  const text = utf8(percentDecode(encoded));
+  return text?.replace(/[\n\t]/g, "").match(HIDDEN) ? null : text;
+}
+
+/** @param {string} text */
+export function fromPlain(text) {
+  return fromText(text.replaceAll("\\", "\\\\"));
+}
+
+/**
+ * Like `fromText` for a glob pattern, which has escapes of its own: \\ and \* reach the node as they are typed.
+ * @param {string} text
+ */
+export function fromPattern(text) {
+  const parts = text.match(/\\x[0-9a-fA-F]{2}|\\.|./gsu) ?? [];
+  const encode = (/** @type {string} */ part) => {
+    if (!/^\\x../.test(part)) return fromPlain(part);
+    const isSpecial = "*?[]^-\\".includes(String.fromCharCode(Number.parseInt(part.slice(2), 16)));
+    return (isSpecial ? "%5c" : "") + fromText(part);
+  };
+  return parts.map(encode).join("");
 }

@@ -63,7 +63,9 @@ export class Overview {
     const { session, report, samples, history } = this.cluster;
     const problems = [...(report?.problems ?? []), ...(samples?.problems ?? [])];
     problems.sort((a, b) => SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity));
-    this.#more.hidden = problems.length <= PROBLEMS_SHOWN;
+    const hasOutage = problems.some(({ outage }) => outage === "summary");
+    const first = problems.filter(({ outage }) => !hasOutage || outage !== "detail").slice(0, PROBLEMS_SHOWN);
+    this.#more.hidden = problems.length === first.length;
     this.#activity.element.hidden = !samples;
     patch(this.#zones, samples && this.#zonePairs.length > 0 && zoneTable(this.#zonePairs));
     this.#groups.update(samples?.transactional_buckets ?? [], samples?.shards ?? []);
@@ -75,7 +77,7 @@ export class Overview {
       patch(this.#nodes);
       return;
     }
-    const shown = problems.slice(0, this.#showsAllProblems ? undefined : PROBLEMS_SHOWN).map(problemCard);
+    const shown = (this.#showsAllProblems ? problems : first).map(problemCard);
     // The report can be a moment older than the list of unreachable nodes.
     const isHealthy = !problems.length && !session?.unreachable?.length && !this.cluster.failure;
     const healthy = h(

@@ -7,6 +7,8 @@ interface Session {
   epoch: string;
   can_watch: boolean;
   has_zones?: boolean;
+  databases?: number;
+  database_zero?: string;
   unreachable: number[] | null;
 }
 
@@ -15,6 +17,7 @@ interface Problem {
   summary: string;
   details: string[];
   commands: string[];
+  outage?: "summary" | "detail" | null;
 }
 
 interface Member {
@@ -142,6 +145,8 @@ interface NodeLoad extends Rate {
 interface SlowRequest extends KeyName {
   node: number;
   command: string;
+  script?: string | null;
+  source?: string | null;
   duration_us: number;
   age_ms: number;
   address: string;
@@ -212,6 +217,7 @@ interface BucketList {
 interface ElementRow {
   cells: string[];
   whole: number;
+  digest: string;
 }
 
 interface ElementPage {
@@ -269,7 +275,7 @@ interface KeyDescription {
 interface View {
   element: HTMLElement;
   /** Called when the view is opened, and when the URL changes while it is open. */
-  navigate(parameters: URLSearchParams): void;
+  navigate(parameters: URLSearchParams, isEntering: boolean): void;
   /** Called while the view is open, when the cluster's state has changed. */
   update(): void;
 }
@@ -280,7 +286,12 @@ interface IndexReport {
   usage: { documents: number; failures: number; bytes: number; unbuilt: number } | null;
 }
 
+interface IndexList {
+  indexes: IndexReport[];
+  unanswered: string[];
+}
+
 interface SearchResult {
   total: number;
-  rows: { name: string; fields: string[][] }[];
+  rows: { name: string; fields: string[][]; field_count: number }[];
 }

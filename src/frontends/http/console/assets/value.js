@@ -1,9 +1,9 @@
 // Shows one value: a string, binary data or a collection.
 
-import { badge, facts, fill, h, hint, table } from "./dom.js";
+import { badge, facts, fieldList, fill, h, hint, table } from "./dom.js";
 import { bytes, count, duration, whole } from "./format.js";
 import { formatJson } from "./json.js";
-import { hex, percentDecode, toText, utf8 } from "./names.js";
+import { hex, percentDecode, toPlain, toText, utf8 } from "./names.js";
 
 const TYPES = {
   string: "string",
@@ -111,9 +111,27 @@ function showText({ text }) {
   return h("pre", { class: "text", tabindex: 0, role: "region", "aria-label": "Value" }, utf8(percentDecode(text)));
 }
 
-/** @param {string | undefined} atMs */
-export function expiry(atMs) {
-  return atMs ? new Date(Number(atMs)).toLocaleString() : "never";
+/**
+ * @param {CollectionValue["type"]} type
+ * @param {string[]} cells
+ * @param {boolean} hasExpiry
+ */
+export function elementCells(type, cells, hasExpiry) {
+  if (type === "stream") {
+    const [id = "", total, ...words] = cells;
+    const pairs = Array.from({ length: words.length / 2 }, (_, i) => words.slice(2 * i, 2 * i + 2).map(showElement));
+    return [toText(id), fieldList(pairs, Number(total))];
+  }
+  const expiry = cells[2] ? new Date(Number(cells[2])).toLocaleString() : "never";
+  return [...cells.slice(0, 2).map(showElement), ...(hasExpiry ? [expiry] : [])];
+}
+
+/** Text is shown as it is. JSON takes one line, which opens to the indented form. */
+function showElement(/** @type {string} */ encoded) {
+  const text = toPlain(encoded);
+  if (text === null) return h("span", {}, badge("notice", "escaped"), ` ${toText(encoded)}`);
+  const json = formatJson(text);
+  return json ? h("details", {}, h("summary", {}, text), json) : text;
 }
 
 /**
@@ -121,9 +139,8 @@ export function expiry(atMs) {
  * @param {HTMLElement} [elements]
  */
 function showCollection({ type, rows, size, groups }, elements) {
-  const cells = rows.map((row, i) => [...(type === "list" ? [String(i)] : []), ...row.map(toText)]);
   const hasExpiry = type === "hash" && rows.some((row) => row.length > 2);
-  for (const row of hasExpiry ? cells : []) row[2] = expiry(row[2]);
+  const cells = rows.map((row, i) => elementCells(type, type === "list" ? [String(i), ...row] : row, hasExpiry));
   const groupCells = groups.map((row) => row.map(toText));
   return [
     groups.length > 0 && dataTable("Consumer groups", GROUP_COLUMNS, groupCells),
@@ -135,7 +152,7 @@ function showCollection({ type, rows, size, groups }, elements) {
 /**
  * @param {string} label
  * @param {string[]} headings
- * @param {string[][]} cells
+ * @param {import("./dom.js").Child[][]} cells
  */
 function dataTable(label, headings, cells) {
   return table(

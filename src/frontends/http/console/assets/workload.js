@@ -4,7 +4,7 @@ import { get } from "./api.js";
 import { badge, bar, button, h, hint, nodeLink, patch, route, tableSection, unavailable } from "./dom.js";
 import { count, duration, micros, whole } from "./format.js";
 import { sum } from "./history.js";
-import { toText } from "./names.js";
+import { percentDecode, toText, utf8 } from "./names.js";
 
 /** @import { Cluster } from "./cluster.js" */
 
@@ -103,9 +103,9 @@ export function workloadTables({ warming_up, nodes, commands, hot_keys, slow_req
         ["Duration", "number"],
       ],
       slow_requests.map((row) => [
-        commandName(row.command),
+        slowCommand(row),
         keyLink(row, "–"),
-        clientName(row.client),
+        row.client.name ? clientName(row.client) : "–",
         row.address,
         nodeLink(row.node),
         `${duration(row.age_ms / 1000)} ago`,
@@ -172,6 +172,14 @@ function keyLink({ bucket, key }, absent) {
 /** @param {string} command */
 function commandName(command) {
   return h("code", {}, command.toUpperCase().replace("|", " "));
+}
+
+/** @param {SlowRequest} request */
+function slowCommand({ command, script, source }) {
+  if (!script) return commandName(command);
+  const start = source && (utf8(percentDecode(source)) ?? toText(source));
+  const excerpt = start && h("code", { class: "client muted", title: start }, start);
+  return h("div", {}, commandName(command), h("code", { class: "client" }, script), excerpt);
 }
 
 /** @param {ClientIdentity} client */
