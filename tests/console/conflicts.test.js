@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { click, launch, open, review } from "./browser.js";
+import { click, launch, open, review, rows } from "./browser.js";
 import { Nodes, until } from "./nodes.js";
 
 const BUCKETS = {
@@ -206,4 +206,40 @@ test("siblings are resolved or deleted only if no other has arrived", async (t) 
   await keep();
   await page.getByText("Siblings resolved.").waitFor();
   assert.equal(await nodes.cli("read", "--bucket", "carts", "ann"), "pears");
+});
+
+test("the page leads to Redis database 0, and a write is conditional while it creates that bucket", async (t) => {
+  const page = await open(t, browser, nodes.url("/ui/#buckets"));
+  await page.getByRole("region", { name: "Buckets" }).waitFor();
+  const databases = Object.fromEntries(await rows(page, "Buckets"));
+  assert.deepEqual([databases.default, databases.db0], ["–", "0"]);
+  await review(page, "buckets-databases");
+  await page.getByRole("link", { name: "Keys" }).click();
+  await page.getByText("Redis clients do not see bucket default. Redis database 0 is bucket db0.").waitFor();
+  await page.getByRole("link", { name: "db0" }).click();
+  await page.getByText("Bucket db0 is Redis database 0.").waitFor();
+  await page.getByLabel("Open or create a key").fill("first");
+  await click(page, "Open");
+  await valueField(page).fill("mine");
+  await click(page, "Write");
+  await page.getByText("Written.").waitFor();
+  assert.equal(await nodes.redis("GET", "first"), "mine");
+
+  await page.goto(nodes.url("/ui/#keys?bucket=db9&key=second"));
+  await page.getByText("in bucket db9 (Redis database 9)").waitFor();
+  await valueField(page).fill("mine");
+  await nodes.redis("-n", "9", "SET", "second", "theirs");
+  await click(page, "Write");
+  await reloadAfterRefusal(page);
+  await page.getByRole("region", { name: "Value" }).getByText("theirs").waitFor();
+});
+
+test("a key that nobody else writes can be deleted while a node is down", async (t) => {
+  await nodes.cli("bucket", "set", "db1", "pr=quorum", "pw=quorum");
+  const { page, show } = await openBucket(t, "db1");
+  await nodes.redis("-n", "1", "HSET", "quiet", "name", "Ada");
+  await nodes.kill(3);
+  await show("quiet", "Ada");
+  await click(page, "Delete");
+  await page.getByText("Deleted.").waitFor();
 });

@@ -32,7 +32,7 @@ pub async fn session(backend: web::Data<Backend>, Authenticated(caller): Authent
         "epoch": node.ring.load().ring.epoch.to_string(),
         "has_zones": has_zones(&node.ring.load().ring),
         "databases": node.config.node.resp.databases,
-        "database_zero": kv_core::database::bucket_of(0),
+        "database_zero": node.ring.load().buckets.database_zero().bucket(),
         "can_watch": caller.could(Need::All(Right::Watch)),
         "unreachable": unreachable,
     })))

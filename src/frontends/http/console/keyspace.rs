@@ -28,7 +28,8 @@ pub async fn buckets(backend: web::Data<Backend>, Authenticated(caller): Authent
     let (view, counters) = (node.ring.load(), BTreeMap::from_iter(stats.counters));
     let count_of = |name: &Bytes| Some(counts.as_ref()?.get(name).copied().unwrap_or_default());
 
-    let configured = view.buckets.configured().keys().cloned().chain([DEFAULT_BUCKET.into()]).map(Bytes::from);
+    let always = [DEFAULT_BUCKET, view.buckets.database_zero().bucket()].map(String::from);
+    let configured = view.buckets.configured().keys().cloned().chain(always).map(Bytes::from);
     let counted = counts.iter().flat_map(|counts| counts.keys().cloned());
     let mut names = Vec::from_iter(BTreeSet::from_iter(configured.chain(counted)));
     names.sort_by_cached_key(|name| Reverse(count_of(name).map(|count| count.keys)));
