@@ -31,7 +31,7 @@ export class SearchView {
   #indexes = null;
   #list = h("div", { class: "stack tight" });
   #results = h("div", { class: "stack tight", "aria-live": "polite" });
-  #bucket = nameInput();
+  #bucket = nameInput({ placeholder: "default" });
   #index = nameInput({ required: "" });
   #query = nameInput({ required: "", size: 40 });
   /** Only the response to the latest search is shown. */
