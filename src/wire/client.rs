@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use kv_core::id::NodeId;
 use kv_core::impairment::{ImpairedNodes, Impairment};
-use kv_core::recovery::{BrokenLinks, Losses, Problem, Step};
+use kv_core::recovery::{BrokenLinks, Losses, Problem};
 use kv_core::request::Failure;
 use kv_core::shard::SlotRange;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use crate::capabilities::Capabilities;
 use crate::frame;
 use crate::group::{ShardMove, ShardReport, ShardRoute, ShardRoutes};
-use crate::handshake::VERSION_9;
 use crate::history::{HistoryRequest, HistoryResponse};
 use crate::index::{IndexChange, IndexDefinition, IndexReport};
 use crate::report::{BackupAnswer, SnapshotRoots};
@@ -144,16 +143,6 @@ impl ClientRequest {
 }
 
 impl ClientResponse {
-    /// Omits what a client with this protocol version cannot decode.
-    pub fn for_version(mut self, version: u16) -> ClientResponse {
-        if let ClientResponse::Problems(problems) = &mut self
-            && version < VERSION_9
-        {
-            problems.retain(|problem| !matches!(problem.step, Step::JoinNodes { .. }));
-        }
-        self
-    }
-
     /// The approximate size of the payload in bytes, which counts against the connection's limit.
     pub fn weight(&self) -> usize {
         match self {

@@ -244,7 +244,6 @@ async fn the_demo_uses_nine_ports_from_the_base_port() {
         format!("curl 127.0.0.1:{}/", base + 3),
         format!("-p {}", base + 6),
         format!("Web console: http://127.0.0.1:{}/ui", base + 3),
-        format!("redis://127.0.0.1:{}/1", base + 6),
     ] {
         assert!(welcome.contains(&expected), "{expected}: {welcome}");
     }

@@ -242,6 +242,7 @@ pages! {
     readme_examples "README.md"
     tutorial_examples "docs/getting-started/tutorial.md"
     backup_examples "docs/operations/backup.md"
+    buckets_examples "docs/concepts/buckets.md"
     collections_examples "docs/reference/collections.md"
     consistency_examples "docs/concepts/consistency.md"
     deletes_examples "docs/concepts/deletes.md"

@@ -1,10 +1,7 @@
 //! The `kv-cli cluster` commands that precede a commit: staging, planning and refusals.
 
-use std::process::Command;
-
 use kv_test_support::cli::Cli;
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::programs::{Release, run};
 use kv_test_support::wait::{until, until_true};
 use serde_json::{Value, json};
 
@@ -161,14 +158,4 @@ async fn a_lower_replication_factor_also_ends_the_lack_of_primaries() {
     cli.prints(&["cluster", "replication", "2"]);
     cli.prints(&["cluster", "commit", "--yes"]);
     until_steps(&cli, json!([{ "start": { "node": 3 } }])).await;
-}
-
-#[tokio::test]
-async fn the_cli_of_the_previous_release_gets_the_steps_that_it_knows() {
-    let Some(old_cli) = Release::PREVIOUS.require("kv-cli") else { return };
-    let (nodes, _) = with_too_few_primaries().await;
-    let arguments = ["cluster", "status", "--json", "--servers", nodes.address(1)];
-    let (code, stdout, stderr) = run(Command::new(old_cli).args(arguments));
-    assert_eq!(code, 0, "{stderr}");
-    assert_eq!(steps(&serde_json::from_str(&stdout).unwrap()), Some(json!([{ "start": { "node": 3 } }])));
 }

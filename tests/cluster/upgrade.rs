@@ -102,7 +102,7 @@ async fn an_old_callee_is_refused_by_a_node_and_accepted_by_a_client() {
 async fn an_upgrade_that_skips_a_release_is_explained_by_both_nodes() {
     let Some(server) = Release::V0_1_2.require("kv-server") else { return };
     let Some(cli) = Release::V0_1_2.require("kv-cli") else { return };
-    let mut cluster = Cluster::prepare(Setup { nodes: 2, ..Setup::default() });
+    let mut cluster = Cluster::prepare(Setup { nodes: 2, has_ordinary_databases: false, ..Setup::default() });
     cluster.run_program(1, &server);
     cluster.run_program(2, &server);
     cluster.wait_until_ready().await;

@@ -39,11 +39,11 @@ async fn rules_apply_on_every_node_and_in_remote_scripts() {
 }
 
 #[tokio::test]
-async fn rules_are_refused_while_a_member_runs_the_previous_release() {
+async fn rules_are_shared_with_the_previous_release() {
     let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
     let nodes = Nodes::start_mixed(&[3], &released).await;
     let mut redis = Redis::connect(nodes.address(1)).await;
     until_true("the node serves", async || redis.ask("PING").await == "PONG").await;
-    redis.expect("ACL SETUSER app on", "-ERR no user was changed: ACL rules need release 0.1.7").await;
-    redis.expect("ACL USERS", "[default]").await;
+    until_true("the rules are accepted", async || redis.ask("ACL SETUSER app on").await == "OK").await;
+    nodes.connect(3).await.expect("ACL USERS", "[app, default]").await;
 }

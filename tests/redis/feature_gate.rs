@@ -6,7 +6,8 @@ use kv::client::{Client, ClientError};
 use kv_core::collection::{Collection, Kind, MARKER};
 use kv_core::key::Key;
 use kv_core::version::{Actor, Dot, Object, Payload, Sibling, next_edit};
-use kv_test_support::nodes::Nodes;
+use kv_test_support::nodes::{Nodes, TIMING};
+use kv_test_support::process::Setup;
 use kv_test_support::programs::Release;
 
 const ENABLED: &str = "enabled the features of protocol version 10";
@@ -46,7 +47,12 @@ async fn restart_without_node_3(nodes: &mut Nodes) {
 #[tokio::test]
 async fn new_formats_wait_for_the_last_member_after_an_upgrade_with_downtime() {
     let Some(older) = Release::V0_1_2.require("kv-server") else { return };
-    let mut nodes = Nodes::start_mixed(&[1, 2, 3], &older).await;
+    // That release does not know the key that chooses ordinary databases.
+    let mut nodes = Nodes::prepare_setup(Setup { has_ordinary_databases: false, ..Nodes::setup(3, TIMING) });
+    for id in 1..=3 {
+        nodes.cluster.run_program(id, &older);
+    }
+    nodes.run_all().await;
     nodes.connect(1).await.expect("RPUSH list element", "1").await;
     restart_without_node_3(&mut nodes).await;
     assert_refused(&nodes).await;

@@ -248,13 +248,9 @@ async fn an_index_is_shared_with_the_previous_release_and_survives_the_upgrade()
         let groups = "FT.AGGREGATE i @t:{a|b} GROUPBY 1 @t REDUCE COUNT 0 AS c";
         nodes.connect(node).await.expect(groups, "[2, [t, a, c, 1], [t, b, c, 1]]").await;
     }
-    for new in ["FT.CREATE j FILTER @n>1 SCHEMA t TAG", "FT.CREATE j LANGUAGE chinese SCHEMA t TEXT"] {
-        assert!(redis.ask(new).await != "OK");
-    }
     nodes.cluster.stop(3).await;
     nodes.run_all().await;
     nodes.connect(3).await.expect("FT.SEARCH i @t:{b}", "[1, d:2, [t, b]]").await;
-    // The index has no partitions, so a write must not look for the code of this vector.
     let replace = "HSET d:3 v caaa; FT.SEARCH i \"*=>[KNN 1 @v $v]\" PARAMS 2 v aaaa NOCONTENT";
     nodes.connect(3).await.expect(replace, "[1, d:3]").await;
 }

@@ -341,9 +341,9 @@ impl Session {
     }
 
     fn serve_extension(self: &Rc<Self>, id: u64, request: EncodedRequest) {
-        self.answer_later(async move |Session { node, caller, version, .. }| {
+        self.answer_later(async move |Session { node, caller, .. }| {
             let result = async { node.serve_request(caller, request.decode()?, capabilities).await };
-            let body = result.await.map(|response| Box::new(response.for_version(*version)));
+            let body = result.await.map(Box::new);
             ResponseEnvelope::Extension { id, body }
         });
     }

@@ -90,7 +90,7 @@ async fn passwords_work_with_a_node_and_the_cli_of_the_previous_release() {
     let mut nodes = Nodes::prepare(2, "");
     nodes.cluster.run_program(1, &server);
     nodes.run_all().await;
-    let is_upgraded = |id| nodes.cluster.log(id).contains("enabled the features of protocol version 8");
+    let is_upgraded = |id| nodes.cluster.log(id).contains("enabled the features of protocol version 9");
     until_true("both nodes enable passwords", async || is_upgraded(1) && is_upgraded(2)).await;
     assert_eq!(with_password(&nodes, "user add web", "password").0, 0);
     for command in
