@@ -35,7 +35,8 @@
 //!
 //! # Redis databases
 //!
-//! The `databases` can share a `quota` too, and can be without a group until their first write.
+//! The `databases` can share a `quota` too, and can be without a group until their first write. `MOVE` and
+//! `COPY` between two of them are [`transfers`].
 
 mod abort_record;
 mod backup;
@@ -69,6 +70,7 @@ mod shard_client;
 pub mod state;
 mod succession;
 mod supervisor;
+pub mod transfers;
 mod usage;
 
 pub use group::Group;

@@ -1,7 +1,7 @@
 //! Builds Lua 5.1 for the script sandbox, with the additions of `vm/extensions.h`.
 
 fn main() {
-    for file in ["build.rs", "vm/extensions.h", "vm/intern.h", "vm/snapshot.h"] {
+    for file in ["build.rs", "vm/extensions.h", "vm/intern.h", "vm/results.h", "vm/snapshot.h"] {
         println!("cargo:rerun-if-changed={file}");
     }
     // `lua_src` takes compiler flags only from the environment. The path is relative because `CFLAGS` is split at

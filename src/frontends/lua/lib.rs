@@ -35,6 +35,14 @@ pub use self::functions::{Function, Library};
 pub use self::interpreter::Invocation;
 pub use self::shebang::Flags;
 
+/// What a script does with the reply of a command. `redis.call` raises an error in either case.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReplyUse {
+    Kept,
+    /// The call is a statement, so the script cannot depend on the value.
+    Discarded,
+}
+
 /// The SHA-1 of `data` in lowercase hexadecimal.
 fn sha1_hex(data: &[u8]) -> String {
     hex::encode(Sha1::digest(data))
@@ -58,7 +66,7 @@ pub fn check(source: &[u8]) -> Result<Flags, Reply> {
 pub fn execute(
     invocation: Invocation,
     budget: &mut Budget,
-    call: &mut dyn FnMut(&[Bytes]) -> Reply,
+    call: &mut dyn FnMut(&[Bytes], ReplyUse) -> Reply,
 ) -> Result<Reply, Reply> {
     let script = match invocation.shebang {
         Some(line) => shebang::Script { body: invocation.source, ..shebang::split(line)? },

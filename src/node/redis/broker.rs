@@ -294,6 +294,27 @@ impl Broker {
         delivery.after == Bound::Unbounded
     }
 
+    /// What a delivery would count now. `None` if that takes more than one slice of work.
+    pub(super) fn count_receivers(&self, kind: TopicKind, channel: &[u8], version_max: FilterVersion) -> Option<u64> {
+        let topics = lock(&self.topics);
+        let count = |topic: &Topic| if topic.version <= version_max { topic.subscribers.len() as u64 } else { 0 };
+        let mut receivers = topics[kind as usize].get(channel).map_or(0, count);
+        if kind != TopicKind::Channel {
+            return Some(receivers);
+        }
+        let mut cost = 0;
+        for (name, topic) in &topics[TopicKind::Pattern as usize] {
+            cost += VISIT_COST + channel.len() * name.len().min(channel.len());
+            if cost > SLICE_COST_MAX {
+                return None;
+            }
+            if topic.matcher.as_ref().is_some_and(|matches| matches(channel)) {
+                receivers += count(topic);
+            }
+        }
+        Some(receivers)
+    }
+
     /// How many topics have a subscriber on this node.
     pub fn topic_count(&self, kind: TopicKind) -> usize {
         lock(&self.topics)[kind as usize].len()

@@ -7,6 +7,7 @@
 //! | `publisher`, `peer_queue`, `receiver` | both ends of the numbered pub/sub messages between nodes |
 //! | `own_filter`, `peer_filters` | which nodes may have subscribers of a channel |
 //! | `broker`, `mailbox` | this node's subscriptions, and each subscriber's queue |
+//! | `receiver_counts` | how many subscribers the message of a script will reach |
 //! | `isolation` | when a node that is cut off disconnects its subscribers |
 //! | `repeats` | the commands that a Cluster client sends to every primary |
 //! | `unresolved` | the keys whose last write had an unknown outcome |
@@ -24,6 +25,7 @@ mod peer_filters;
 mod peer_queue;
 mod publisher;
 mod receiver;
+mod receiver_counts;
 mod repeats;
 mod replication;
 mod requests;

@@ -200,7 +200,13 @@ impl Stats {
         self.expired_keys.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How often this node has stripped expired values from a key.
+    /// For the leader of a transactional bucket.
+    #[doc(hidden)]
+    pub fn count_expired_keys(&self, count: u64) {
+        self.expired_keys.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// How often this node has stripped expired values from a key, or deleted an expired key as a leader.
     #[doc(hidden)]
     pub fn expired_keys(&self) -> u64 {
         self.expired_keys.load(Ordering::Relaxed)

@@ -18,8 +18,8 @@ use super::{Leader, Requester};
 use crate::databases::initial_events;
 use crate::host::{Host, Task};
 use crate::message::Response;
-use crate::quota;
 use crate::state::{Executor, Input, LeaderJob, Settings};
+use crate::{quota, transfers};
 
 /// Without requests, expired keys are removed at most this often.
 const EXPIRY_INTERVAL_MS_MIN: u64 = 100;
@@ -45,6 +45,8 @@ struct RequestLoop<'a> {
     was_slow: bool,
     /// The quota was refreshed for the queued jobs, and no iteration has used it yet.
     has_new_quota: bool,
+    /// Ends the transfers whose locks are overdue.
+    resolver: Task,
 }
 
 /// Exclusive access to the shard's state. No committed entry is applied meanwhile.
@@ -71,6 +73,8 @@ pub async fn run(leader: Arc<Leader>, settings: Arc<Settings>, jobs: mpsc::Unbou
         let _turn = machine.turn.lock().await;
         let executor = Executor::new(term, settings, machine.layers.clone(), host.random());
         machine.layers.lock().set_initial_events(initial_events(host));
+        let node = host.node().clone();
+        machine.layers.lock().set_receiver_counter(Arc::new(move |kind, channel| node.count_receivers(kind, channel)));
         Arc::new(Mutex::new(executor))
     };
     leader.executor.get_or_init(|| Arc::downgrade(&executor));
@@ -88,6 +92,7 @@ pub async fn run(leader: Arc<Leader>, settings: Arc<Settings>, jobs: mpsc::Unbou
         needs_thread: false,
         was_slow: false,
         has_new_quota: false,
+        resolver: Task::default(),
     };
     request_loop.run().await;
 }
@@ -130,6 +135,7 @@ impl RequestLoop<'_> {
                 state = self.execute_on_worker(state, input).await;
             }
             self.report(&mut state.executor, limit, is_serving);
+            self.resolve_overdue_locks(&mut state.executor);
             let wake_up = self.hand_over(&mut state.executor, input, is_serving);
             // Raft needs the lock to apply the batch for which the replies wait.
             drop(state);
@@ -214,11 +220,22 @@ impl RequestLoop<'_> {
         if let Some(error) = executor.read_error.take() {
             self.leader.replica.storage.report_read_error(&error);
         }
+        if executor.expired_keys > 0 {
+            self.host.node().stats.count_expired_keys(std::mem::take(&mut executor.expired_keys));
+        }
         if let Some(limit) = limit {
             *lock(&self.leader.next_rank_ms) = executor.next_rank_ms();
             if limit.is_shared && is_serving {
                 self.host.count_bytes(executor.bytes());
             }
+        }
+    }
+
+    /// While the task runs, further locks are left to a later review.
+    fn resolve_overdue_locks(&mut self, executor: &mut Executor<Requester>) {
+        let locks = std::mem::take(&mut executor.overdue_locks);
+        if !locks.is_empty() && !self.resolver.is_running() {
+            self.resolver = Task::spawn(transfers::resolve(self.host.node().clone(), locks));
         }
     }
 

@@ -28,6 +28,8 @@ pub enum Abort {
     Deferred,
     /// The step must run again once the leader has stored the collections that earlier steps have changed in memory.
     NeedsStoredRecords,
+    /// The step must run again once a [transfer](crate::transfers) has unlocked its key.
+    Locked,
     /// The step has triggered a bug.
     Panic,
 }
@@ -50,6 +52,7 @@ impl Abort {
         let reason = match self {
             Abort::Deferred => "it did not run the search; try again".into(),
             Abort::NeedsStoredRecords => "it did not run the request; try again".into(),
+            Abort::Locked => "a key is being moved or copied to another database; try again".into(),
             Abort::TooLarge => {
                 return Outcome::Failed(Box::new(Failure::Invalid(format!(
                     "the transaction's reads, changes or replies exceed {bytes_max} bytes (a quarter of \

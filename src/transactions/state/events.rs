@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::abort::Abort;
 use super::batch::BatchId;
-use super::layers::Layers;
+use super::layers::{Layers, ReceiverCounter};
 use super::transaction::Transaction;
 
 /// One for each bit.
@@ -71,9 +71,20 @@ impl Transaction {
         }
         Ok(())
     }
+
+    /// See [`ReceiverCounter`].
+    pub fn count_receivers(&self, kind: TopicKind, channel: &[u8]) -> Option<u64> {
+        let counter = self.layers.lock().speculation.receiver_counter.clone();
+        counter?(kind, channel)
+    }
 }
 
 impl Layers {
+    /// For a new leader.
+    pub fn set_receiver_counter(&mut self, counter: ReceiverCounter) {
+        self.speculation.receiver_counter = Some(counter);
+    }
+
     /// For a new leader. Has no effect once the group has committed a batch, whose header has the filter.
     pub fn set_initial_events(&mut self, filter: EventFilter) {
         if self.header().batch == BatchId::default() {

@@ -5,10 +5,11 @@
 //! [sealed](Executor::seal) with it.
 
 mod background;
+mod locked;
 mod read_only;
 mod reads;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ use super::batch::Batch;
 use super::dependency::Dependency;
 use super::entry::Entry;
 use super::layers::{SharedLayers, WARMED_KEYS};
+use super::locks::Lock;
 use super::request::{Attempt, Language, LeaderRequest, Outcome, WaitMode};
 use super::settings::{Input, Settings};
 use super::strings::{self, Strings};
@@ -78,6 +80,8 @@ pub struct Executor<R> {
     slots: HashMap<(StoreId, u32), (Attempt, Ticket)>,
     last_ticket: Ticket,
     waiters: Waiters<LeaderJob<R>>,
+    /// The requests that wait for a locked key: at most one for each slot.
+    locked_out: BTreeMap<Ticket, LeaderJob<R>>,
     tracking: Tracking<LeaderJob<R>>,
     finished: Vec<Finished<R>>,
     /// The first position in `finished` that [`Executor::take_reads`] would take.
@@ -90,6 +94,10 @@ pub struct Executor<R> {
     cleanup_until: Duration,
     /// Set when stored data was unreadable.
     pub read_error: Option<PageError>,
+    /// For the caller to take and resolve.
+    pub overdue_locks: Vec<Lock>,
+    /// The number of expired keys that were deleted, for the caller to take.
+    pub expired_keys: u64,
 }
 
 /// The result of running a request's steps.
@@ -112,6 +120,7 @@ impl<R: Requester> Executor<R> {
             slots: HashMap::default(),
             last_ticket: 0,
             waiters: Waiters::new(),
+            locked_out: BTreeMap::new(),
             tracking,
             finished: vec![],
             first_read: None,
@@ -120,6 +129,8 @@ impl<R: Requester> Executor<R> {
             turn_end: Duration::ZERO,
             cleanup_until: Duration::ZERO,
             read_error: None,
+            overdue_locks: vec![],
+            expired_keys: 0,
         }
     }
 
@@ -159,7 +170,8 @@ impl<R: Requester> Executor<R> {
 
     /// Removes the requests that have not taken effect.
     pub fn drain(&mut self) -> impl Iterator<Item = LeaderJob<R>> {
-        self.waiters.drain().chain(self.queue.drain(..)).chain(self.tracking.drain())
+        let locked_out = std::mem::take(&mut self.locked_out).into_values();
+        self.waiters.drain().chain(locked_out).chain(self.queue.drain(..)).chain(self.tracking.drain())
     }
 
     /// Whether [`Executor::run`] has requests to run or keys to evict, and room for them.
@@ -193,6 +205,7 @@ impl<R: Requester> Executor<R> {
             return;
         }
         self.tracking.sweep(input.now_ms);
+        self.review_locks();
         self.clean_up();
         if self.has_index_tasks() {
             self.run_index_tasks();
@@ -256,6 +269,7 @@ impl<R: Requester> Executor<R> {
                 let Some(job) = self.queue.pop_front() else { break };
                 warmed_jobs -= 1;
                 self.start(job);
+                self.resume_after_unlock();
             }
         }
         if self.transaction.is_past(self.turn_end) {
@@ -313,6 +327,7 @@ impl<R: Requester> Executor<R> {
             return;
         }
         self.waiters.remove(*ticket);
+        self.locked_out.remove(ticket);
         if std::mem::replace(latest, attempt).request() != attempt.request() {
             self.last_ticket += 1;
             *ticket = self.last_ticket;
@@ -342,6 +357,7 @@ impl<R: Requester> Executor<R> {
         match result {
             Ok(RunResult::Blocked(interests, kind)) => self.waiters.insert(ticket, job, interests, kind),
             Err(Abort::Deferred) => self.defer(job),
+            Err(Abort::Locked) => drop(self.locked_out.insert(ticket, job)),
             Err(_) if is_spent() => self.queue.push_front(job),
             result => self.finish(job, self.outcome(result)),
         }
@@ -427,7 +443,12 @@ impl<R: Requester> Executor<R> {
                     Err(_) if is_spent() => break,
                     result => {
                         let job = self.waiters.remove(ticket).expect("execution removes no waiter");
-                        self.finish(job, self.outcome(result));
+                        // The destination of a blocked `BLMOVE` may be locked.
+                        if matches!(result, Err(Abort::Locked)) {
+                            self.locked_out.insert(ticket, job);
+                        } else {
+                            self.finish(job, self.outcome(result));
+                        }
                     }
                 }
             } else {
@@ -438,12 +459,15 @@ impl<R: Requester> Executor<R> {
         false
     }
 
-    /// Runs `body` atomically. Also returns whether it had an effect.
+    /// Runs the leader's own work atomically, which ignores locks. Also returns whether it had an effect.
     fn transact<T>(
         &mut self,
         body: impl Fn(&mut Transaction, &mut BytesMut) -> Result<T, Abort>,
     ) -> Result<(T, bool), Abort> {
-        self.transact_for(None, body)
+        self.transaction.layers.lock().speculation.locks.is_ignored = true;
+        let result = self.transact_for(None, body);
+        self.transaction.layers.lock().speculation.locks.is_ignored = false;
+        result
     }
 
     fn transact_for<T>(
@@ -477,6 +501,10 @@ impl<R: Requester> Executor<R> {
             let result = body(transaction, &mut self.replies)?;
             Ok((result, transaction.commit()?))
         });
+        let expired = transaction.take_expired();
+        if matches!(result, Ok((_, true))) {
+            self.expired_keys += expired;
+        }
         if let Err(abort) = &result {
             transaction.roll_back();
             self.replies.truncate(earlier_replies);

@@ -12,6 +12,8 @@
 //! | `i` | see [`super::indexes`] | the definitions and entries of search indexes |
 //! | `r` | origin, slot | the replies to a request. These are in the last namespace, which is never flushed. |
 //! | `c` | nothing | the last step that a child of a resharding has taken, also in the last namespace |
+//! | `l` | nothing | the locks of [transfers](crate::transfers), also in the last namespace |
+//! | `t` | the ID of a transfer | its receipt, also in the last namespace |
 
 use bytes::Bytes;
 use kv_core::id::{Partition, StoreId};
@@ -24,6 +26,8 @@ pub const INDEX: u8 = b'i';
 const STAGED: u8 = b's';
 const REPLIES: u8 = b'r';
 const COPY_POSITION: u8 = b'c';
+const LOCKS: u8 = b'l';
+const RECEIPT: u8 = b't';
 pub const REPLY_NAMESPACE: u64 = u64::MAX;
 
 /// A namespace and a kind.
@@ -125,6 +129,14 @@ pub fn replies(origin: StoreId, slot: u32) -> Vec<u8> {
 
 pub fn copy_position() -> Section {
     section(REPLY_NAMESPACE, COPY_POSITION)
+}
+
+pub fn locks() -> Section {
+    section(REPLY_NAMESPACE, LOCKS)
+}
+
+pub fn receipt(transfer: u64) -> Vec<u8> {
+    [&section(REPLY_NAMESPACE, RECEIPT)[..], &transfer.to_be_bytes()].concat()
 }
 
 fn split<const N: usize>(key: &Bytes) -> ([u8; N], Bytes) {

@@ -24,6 +24,7 @@ use kv_core::mutant;
 use kv_core::shard::Shard;
 use kv_core::sync::lock;
 use kv_core::value::paged_string::StringPages;
+use kv_wire::peer::TopicKind;
 
 use self::pins::Pins;
 pub use self::scan::{Page, Pairs, SCAN_BYTES_MAX, merge_pages, page_of};
@@ -34,6 +35,7 @@ use super::entry::{Entry, EntryTable, HashedKey, KeyHash};
 use super::indexes::SearchCache;
 use super::keys;
 use super::layer::{INDEX_COST, Layer, SCAN_STEP};
+use super::locks::LockIndex;
 
 const CACHE_STEPS: usize = 8;
 /// About as many cache misses as a processor can have outstanding.
@@ -75,6 +77,9 @@ pub fn describe_damage(error: &PageError) -> String {
     if let PageError::Unreadable(reason) = error { reason.clone() } else { "stored data fails its checksum".into() }
 }
 
+/// Returns the number of a channel's subscribers in the cluster, if that is known without a wait.
+pub type ReceiverCounter = Arc<dyn Fn(TopicKind, &[u8]) -> Option<u64> + Send + Sync>;
+
 /// What only the leader has.
 #[derive(Default)]
 pub(super) struct Speculation {
@@ -88,6 +93,8 @@ pub(super) struct Speculation {
     pub header: Header,
     /// Of the running request.
     pub dependency: Dependency,
+    pub locks: LockIndex,
+    pub receiver_counter: Option<ReceiverCounter>,
 }
 
 impl Speculation {
@@ -186,6 +193,7 @@ impl Layers {
     pub fn begin_term(&mut self, term: u64) {
         self.end_term();
         (self.speculation.term, self.speculation.header) = (Some(term), self.header);
+        self.speculation.locks = LockIndex::of_new_term();
     }
 
     /// Drops everything that is not committed.
@@ -194,6 +202,11 @@ impl Layers {
         if !mutant!(ApplyOnWrongBase) {
             self.speculation = Speculation::default();
         }
+    }
+
+    /// Zero unless this replica leads.
+    pub(super) fn term(&self) -> u64 {
+        self.speculation.term.unwrap_or(0)
     }
 
     pub fn is_leading(&self, term: u64) -> bool {

@@ -21,6 +21,7 @@ pub mod indexes;
 pub mod keys;
 mod layer;
 mod layers;
+mod locks;
 pub mod native;
 mod pages;
 mod record;
@@ -46,8 +47,10 @@ pub use executor::{
 };
 pub use hash_slots::Counters;
 pub use layers::{
-    Checkpointed, Layers, Page, Pairs, SCAN_BYTES_MAX, SharedLayers, describe_damage, merge_pages, page_of,
+    Checkpointed, Layers, Page, Pairs, ReceiverCounter, SCAN_BYTES_MAX, SharedLayers, describe_damage, merge_pages,
+    page_of,
 };
+pub use locks::{Lock, Receipt, Transfer};
 pub use record::StoredRecord;
 pub use request::{Attempt, Language, LeaderRequest, Outcome, WaitMode};
 pub use settings::{Input, RedisSteps, Settings};

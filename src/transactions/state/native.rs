@@ -22,6 +22,7 @@ use super::abort::Abort;
 use super::indexes::Definitions;
 use super::keys;
 use super::layers::SCAN_BYTES_MAX;
+use super::locks::Transfer;
 use super::record::StoredRecord;
 use super::request::{Attempt, Language, LeaderRequest};
 use super::resharding::CopyStep;
@@ -37,7 +38,11 @@ pub enum NativeStep {
     /// Replies a [`ListPage`].
     List(ListRequest),
     /// Deletes the recorded replies to an origin's requests before `before`, except in the sorted `pending` slots.
-    Confirm { origin: StoreId, before: Attempt, pending: Vec<u32> },
+    Confirm {
+        origin: StoreId,
+        before: Attempt,
+        pending: Vec<u32>,
+    },
     /// Refuses all later requests if the shard is empty, and replies whether it was. Each epoch is decided once.
     Close(Epoch),
     /// Does nothing, at a point in the log that follows every acknowledged write.
@@ -54,6 +59,15 @@ pub enum NativeStep {
     Seal(Epoch),
     /// For a child of a resharding. Replies a [`CopyReply`](super::resharding::CopyReply).
     Copy(Box<CopyStep>),
+    /// Ends a [transfer](crate::transfers) at its source. This and the following are from version 10.
+    Unlock {
+        transfer: Box<Transfer>,
+        version: u64,
+        is_delivered: bool,
+    },
+    /// Replies whether the transfer has reached this destination. If not, it never will.
+    CancelTransfer(u64),
+    DeleteReceipt(u64),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -145,6 +159,11 @@ pub(super) fn execute(
         }
         Ok(NativeStep::Seal(epoch)) => reply(Ok(transaction.seal(epoch)), out),
         Ok(NativeStep::Copy(step)) => reply(Ok(transaction.apply_copy(*step)?), out),
+        Ok(NativeStep::Unlock { transfer, version, is_delivered }) => {
+            reply(Ok(transaction.unlock_source(&transfer, version, is_delivered)?), out)
+        }
+        Ok(NativeStep::CancelTransfer(id)) => reply(Ok(transaction.cancel_transfer(id)?), out),
+        Ok(NativeStep::DeleteReceipt(id)) => transaction.delete_receipt(id).and_then(|()| reply(Ok(()), out)),
         Ok(NativeStep::Barrier) => reply(Ok(()), out),
         Ok(NativeStep::ReadIndexes) => reply(Ok(transaction.definitions()?), out),
         Ok(NativeStep::MeasureIndexes) => {
@@ -304,6 +323,7 @@ fn list(request: &ListRequest, transaction: &mut Transaction) -> Result<ListPage
     let start = start.map_err(|bad| Failure::Invalid(bad.to_string()))?;
     let (partition, mut next, mut keys, mut bytes) = (start.partition, Some(start), vec![], 0);
     let mut read_bytes = 0;
+    transaction.await_interrupted_moves()?;
     'page: while let Some(cursor) = next.take_if(|next| next.partition == partition) {
         let found;
         (found, next) = transaction.list(&cursor, &request.prefix)?;

@@ -28,7 +28,7 @@ fn run_with(source: &str, arguments: &[Bytes], seed: u64, budget: &mut Budget) -
     let source = &Bytes::from(source.to_owned());
     let invocation =
         Invocation { shebang: None, source, keys: &["k".into()], arguments, protocol: Protocol::Resp3, seed };
-    execute(invocation, budget, &mut commands).map_err(|error| format!("{error:?}"))
+    execute(invocation, budget, &mut |words, _| commands(words)).map_err(|error| format!("{error:?}"))
 }
 
 fn run(source: &str) -> Result<Reply, String> {
@@ -38,6 +38,22 @@ fn run(source: &str) -> Result<Reply, String> {
 #[track_caller]
 fn assert_true(source: &str) {
     assert_eq!(run(source), Ok(Reply::Integer(1)), "{source}");
+}
+
+#[test]
+fn only_a_call_that_is_a_statement_discards_its_reply() {
+    let source = &Bytes::from(
+        "local call = redis.call call('a') redis.pcall('a') local n = call('a') pcall(call, 'a') return call('a')",
+    );
+    let invocation =
+        Invocation { shebang: None, source, keys: &[], arguments: &[], protocol: Protocol::Resp2, seed: 0 };
+    let mut discarded = vec![];
+    let mut record = |_: &[Bytes], reply_use: crate::ReplyUse| {
+        discarded.push(reply_use == crate::ReplyUse::Discarded);
+        Reply::OK
+    };
+    execute(invocation, &mut Budget::default(), &mut record).unwrap();
+    assert_eq!(discarded, [true, true, false, false, false]);
 }
 
 #[test]

@@ -8,4 +8,5 @@ typedef void (*lua_Hook)(lua_State *L, lua_Debug *ar);
 #endif
 
 #include "intern.h"
+#include "results.h"
 #include "snapshot.h"

@@ -34,13 +34,14 @@ pub(super) use self::calls::{Function, Guard, upvalue};
 use self::heap::Heap;
 pub(super) use self::snapshot::Snapshot;
 pub(super) use self::stack::{GLOBALS, REGISTRY, Value};
+use super::ReplyUse;
 use super::budget::{Budget, Limit, Meter};
 use super::run_state::RunState;
 
 pub(super) type Result<T = ()> = std::result::Result<T, Error>;
 
 /// Executes a command for a script.
-pub(super) type Commands<'a> = dyn FnMut(&[Bytes]) -> Reply + 'a;
+pub(super) type Commands<'a> = dyn FnMut(&[Bytes], ReplyUse) -> Reply + 'a;
 
 #[derive(Debug)]
 pub(super) enum Error {
@@ -91,6 +92,8 @@ unsafe impl Send for Vm {}
 unsafe extern "C" {
     /// Defined in `intern.h`.
     fn kv_longest_string(state: *mut ffi::lua_State) -> usize;
+    /// Defined in `results.h`.
+    fn kv_discards_results(state: *mut ffi::lua_State) -> c_int;
 }
 
 /// The stack of the running function, in the main thread or in a coroutine.
@@ -200,8 +203,11 @@ impl Lua<'_> {
 
     pub fn command(&self, arguments: &[Bytes]) -> Result<Reply> {
         let mut commands = self.shared.commands.take().ok_or("commands are not available here")?;
+        // SAFETY: the state is live, and the function only reads its current call frame.
+        let is_discarded = unsafe { kv_discards_results(self.state) } != 0;
+        let reply_use = if is_discarded { ReplyUse::Discarded } else { ReplyUse::Kept };
         // SAFETY: `with_commands` still holds the borrow, and `take` makes this the only use of it.
-        let reply = unsafe { commands.as_mut() }(arguments);
+        let reply = unsafe { commands.as_mut() }(arguments, reply_use);
         self.shared.commands.set(Some(commands));
         Ok(reply)
     }

@@ -89,15 +89,20 @@ impl Database<'_> {
         self.access(|transaction| transaction.notify(class, event, name))
     }
 
-    fn notify_overwritten(&mut self, name: &Bytes, old_type: Option<&str>, new_type: &str) -> CommandResult<()> {
+    pub(super) fn notify_overwritten(
+        &mut self,
+        name: &Bytes,
+        old_type: Option<&str>,
+        new_type: &str,
+    ) -> CommandResult<()> {
         overwrite_events(old_type, new_type).try_for_each(|(class, event)| self.notify(class, event, name))
     }
 
-    fn type_of(&mut self, name: &Bytes) -> CommandResult<Option<&'static str>> {
+    pub(super) fn type_of(&mut self, name: &Bytes) -> CommandResult<Option<&'static str>> {
         Ok(self.get(name)?.map(|record| record.value.type_name()))
     }
 
-    fn get(&mut self, name: &Bytes) -> CommandResult<Option<Record>> {
+    pub(super) fn get(&mut self, name: &Bytes) -> CommandResult<Option<Record>> {
         self.get_for(KeyUse::Usual, name)
     }
 
@@ -142,6 +147,7 @@ impl Database<'_> {
         pattern: &Pattern,
         mut visit: impl FnMut(Bytes, StoredRecord),
     ) -> CommandResult<(Scanned, Option<Cursor>)> {
+        self.access(Transaction::await_interrupted_moves)?;
         let (found, next) = self.access(|transaction| transaction.list(from, prefix))?;
         let scanned = Scanned { keys: found.len(), bytes: found.iter().map(|(_, record)| record.value.len()).sum() };
         for (name, record) in found {
@@ -308,6 +314,7 @@ pub fn randomkey(_: &mut Arguments, database: &mut Database) -> CommandResult {
 
 pub fn dbsize(_: &mut Arguments, database: &mut Database) -> CommandResult {
     if database.could(Need::Bucket(Right::Read, &database.settings.bucket)) {
+        database.access(Transaction::await_interrupted_moves)?;
         return Ok(Reply::count(database.access(Transaction::count)? as usize));
     }
     let (pattern, mut count) = (database.pattern(b"*")?, 0);

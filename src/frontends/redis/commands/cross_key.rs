@@ -1,4 +1,5 @@
-//! Commands in which one key's value decides what happens to another. Each request is atomic; the command is not.
+//! Commands in which one key's value decides what happens to another. Each request is atomic; the command is not,
+//! unless it is a [`transfer`] from a transactional database.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +9,11 @@ use kv_core::access::Right;
 use kv_core::key::Key;
 use kv_core::request::{Change, Condition, Failure, Lifetime, Operation, Value};
 use kv_resp::Reply;
+use serde::{Deserialize, Serialize};
 
 use super::connection::parse_database;
 use super::task::{Scope, Task};
+use super::transfer;
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::transfer::{Dump, restore_arguments};
@@ -19,16 +22,26 @@ use crate::store::program::Program;
 use crate::store::{Client, RequestOrder, Retries, bucket_of};
 
 /// What to do if the destination exists.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Existing {
     Replace,
     Keep,
 }
 
 /// A key's whole value.
-enum Stored {
+#[derive(Serialize, Deserialize)]
+pub(super) enum Stored {
     String(Value),
     Collection(Dump),
+}
+
+impl Stored {
+    pub fn bytes(&self) -> usize {
+        match self {
+            Stored::String(value) => value.bytes.len(),
+            Stored::Collection(dump) => dump.contents.len(),
+        }
+    }
 }
 
 /// Holds the source, so that no write falls between the copy and the delete. Writes the destination first, so that no
@@ -48,7 +61,7 @@ pub fn rename(arguments: &mut Arguments, session: &Session, existing: Existing) 
     }))
 }
 
-/// `MOVE` is `RENAMENX` to another database.
+/// From an ordinary database, `MOVE` is `RENAMENX` to another one.
 pub fn move_key(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let client = session.client.clone();
     let source = client.key(arguments.bytes()?.clone());
@@ -62,8 +75,12 @@ pub fn move_key(arguments: &mut Arguments, session: &Session) -> CommandResult<T
             Some(server) => Some(server.persistence.moves.read().await),
             None => None,
         };
-        let is_moved = held_move(&client, &source, &destination, Existing::Keep).await?;
-        Ok(Reply::Integer((is_moved == Some(true)).into()))
+        let is_moved = if transfer::is_possible(&client, &source, &destination) {
+            transfer::run(&client, source, destination, Existing::Keep, true).await?
+        } else {
+            held_move(&client, &source, &destination, Existing::Keep).await? == Some(true)
+        };
+        Ok(Reply::Integer(is_moved.into()))
     }))
 }
 
@@ -143,6 +160,9 @@ pub fn copy(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
         return Err(CommandError::other("source and destination objects are the same"));
     }
     Ok(Task::new(Scope::Keys(vec![source.clone(), destination.clone()]), async move {
+        if transfer::is_possible(&client, &source, &destination) {
+            return Ok(Reply::Integer(transfer::run(&client, source, destination, existing, false).await?.into()));
+        }
         let Some((value, _)) = read_whole(&client, &source).await? else { return Ok(Reply::Integer(0)) };
         Ok(Reply::Integer(write_copy(&client, &destination, &value, existing).await?.into()))
     }))
@@ -168,7 +188,7 @@ async fn read_whole(client: &Client, key: &Key) -> CommandResult<Option<(Stored,
 }
 
 /// Returns whether the value was written.
-async fn write_copy(client: &Client, key: &Key, value: &Stored, existing: Existing) -> CommandResult<bool> {
+pub(super) async fn write_copy(client: &Client, key: &Key, value: &Stored, existing: Existing) -> CommandResult<bool> {
     if key.bucket != client.bucket && client.node().is_full(&key.bucket) {
         return Err(CommandError::BucketFull);
     }

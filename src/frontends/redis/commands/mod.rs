@@ -30,6 +30,7 @@ pub mod slot_keys;
 pub mod slowlog;
 mod task;
 pub mod tracking;
+pub mod transfer;
 pub mod wait;
 
 pub use task::{Scope, Task};

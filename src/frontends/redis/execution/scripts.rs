@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_lua as lua;
 use kv_node::NodeHandle;
+use kv_node::redis::Feature;
 use kv_node::redis::script_cache::sha1_hex;
 use kv_resp::Reply;
 
@@ -14,7 +15,7 @@ use crate::error::{CommandError, CommandResult, script_error};
 use crate::pacer::Pacer;
 use crate::store::Client;
 use crate::store::program::Script;
-use crate::store::script_inputs::{ScriptInputs, Source};
+use crate::store::script_inputs::{ScriptInputs, Source, Subscriptions};
 use crate::table::{Access, Call, Flag, Handler, Scripting};
 
 const DIGEST_BYTES: usize = 40;
@@ -57,6 +58,9 @@ impl StagedScripts {
             _ => self.load(script, node).map(|_| ScriptInputs::default())?,
         };
         inputs.restrictions = client.restrictions()?;
+        if node.redis.gate.allows(Feature::Version10) {
+            inputs.subscriptions = Some(Subscriptions::default());
+        }
         let source = Source::find(script, Some(&inputs)).map_err(|_| NO_SCRIPT)?;
         let (flags, is_read_command) =
             (lua::flags(source.head()).map_err(script_error)?, call.command.access == Access::Read);

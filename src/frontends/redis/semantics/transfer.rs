@@ -5,6 +5,7 @@ use bytes::Bytes;
 use kv_core::allowance;
 use kv_core::collection::{AnyContents, Contents, End, Kind, Reservation};
 use kv_resp::Reply;
+use serde::{Deserialize, Serialize};
 
 use super::entry::Entry;
 use super::lists::parse_end;
@@ -19,6 +20,7 @@ const DUMP_WORK_BYTES: usize = 128;
 const RESTORE_COST_PER_BYTE: usize = 8;
 
 /// A collection apart from its key.
+#[derive(Serialize, Deserialize)]
 pub struct Dump {
     /// Encoded [`AnyContents`].
     pub contents: Bytes,

@@ -40,6 +40,8 @@ pub enum StepKind {
     Script,
     /// The strings are the words of an `FT.*` command. Replies the shard's part. Since release 0.1.6.
     Search,
+    /// The string is a step of a [transfer](crate::commands::transfer). Since release 0.1.8.
+    Transfer,
 }
 
 /// Within the reply of an `Exec`, this byte and a position among the messages stand for the reply of `PUBLISH`.
@@ -59,8 +61,15 @@ pub fn put_words(out: &mut BytesMut, kind: StepKind, protocol: Protocol, words: 
 
 pub fn parse_step(mut step: Bytes) -> Option<(StepKind, Protocol, Strings)> {
     let [kind, protocol] = step.try_get_u16().ok()?.to_be_bytes();
-    let kinds =
-        [StepKind::Command, StepKind::Watch, StepKind::Exec, StepKind::EventFilter, StepKind::Script, StepKind::Search];
+    let kinds = [
+        StepKind::Command,
+        StepKind::Watch,
+        StepKind::Exec,
+        StepKind::EventFilter,
+        StepKind::Script,
+        StepKind::Search,
+        StepKind::Transfer,
+    ];
     let kind = *kinds.get(usize::from(kind))?;
     Some((kind, protocol_of(protocol), Strings(step)))
 }

@@ -52,7 +52,8 @@ impl Client {
         self.edit_via(RequestOrder::OrderedWith(Right::Write), key, &Condition::Always, &nothing).await.map(drop)
     }
 
-    fn new_token(&self) -> u64 {
+    /// A number that no other command in the cluster gets.
+    pub fn new_token(&self) -> u64 {
         let (start, count) = (&self.node().start, self.channel.shared.hold_tokens.fetch_add(1, Ordering::Relaxed));
         xxh3_64_with_seed(format!("{start:?}").as_bytes(), count)
     }

@@ -1,4 +1,5 @@
-//! What a script needs from its client's node: its source, and the replies to commands about the server.
+//! What a script needs from its client's node: its source, the replies to commands about the server, and the
+//! subscriptions from which it counts the receivers of its messages.
 //!
 //! `EVALSHA` and `FCALL` send a digest in place of the source. A script cannot wait for other nodes, as `PUBSUB NUMSUB`
 //! does. In both cases the node that runs the script discards the attempt and reports what is [`Missing`], and the
@@ -12,6 +13,7 @@ use kv_core::access::acl::Permissions;
 use kv_core::msgpack;
 use kv_node::redis::script_cache::ScriptCache;
 use kv_resp::Reply;
+use kv_wire::peer::TopicKind;
 use serde::{Deserialize, Serialize};
 
 use super::acl::{Denial, Renames};
@@ -33,8 +35,21 @@ pub struct ScriptInputs {
     /// By the words of the command.
     pub replies: BTreeMap<Vec<Bytes>, Reply>,
     /// Since release 0.1.7.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub restrictions: Option<Box<Restrictions>>,
+    /// Those of a request's first script apply to all. `None` until every node runs release 0.1.8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subscriptions: Option<Subscriptions>,
+}
+
+/// Numbers of subscribers in the cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Subscriptions {
+    pub channels: BTreeMap<(TopicKind, Bytes), u64>,
+    /// Whether the other channels have none.
+    pub is_complete: bool,
+    /// All of them, once any channel is known.
+    pub patterns: BTreeMap<Bytes, u64>,
 }
 
 /// What limits the commands of a script, as it does those of its client.
@@ -77,6 +92,8 @@ pub enum Missing {
     Replies(BTreeSet<Vec<Bytes>>),
     /// The client's node must log these first, because the script may catch the errors.
     Denials(BTreeSet<Denial>),
+    /// The script uses the reply of a `PUBLISH` to each of these channels.
+    Subscriptions(BTreeSet<(TopicKind, Bytes)>),
 }
 
 impl Missing {

@@ -40,7 +40,7 @@ impl<R: Requester> Executor<R> {
         let cleanup = &self.transaction.cleanup;
         let of_keys = header.cleanup_due_ms().filter(|_| !cleanup.has_failed);
         let of_indexes = (header.totals.indexes.tasks > 0).then_some(cleanup.index_tasks_due_ms);
-        let due_ms = of_keys.into_iter().chain(of_indexes).min();
+        let due_ms = of_keys.into_iter().chain(of_indexes).chain(layers.speculation.locks.review_due_ms).min();
         drop(layers);
         due_ms.filter(|_| self.open_bytes() + self.reply_bytes < self.cleanup_bytes_max())
     }

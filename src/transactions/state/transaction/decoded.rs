@@ -25,6 +25,8 @@ pub(super) struct DecodedKeys {
     /// The pages that were read and the values that were changed since `keys` was last empty.
     bytes: usize,
     key_buffer: Vec<u8>,
+    /// See [`Transaction::take_expired`].
+    expired: u64,
 }
 
 pub(super) struct DecodedKey {
@@ -139,6 +141,7 @@ impl Transaction {
             if record.is_expired(self.now_ms()) {
                 key.is_changed = true;
                 self.wakes_waiters = true;
+                self.decoded.expired += 1;
                 self.notify_expired(name, value, record.expires_ms)?;
             } else {
                 key.current = Some(Record { value, metadata: record.metadata.clone(), expires_ms: record.expires_ms });
@@ -148,6 +151,12 @@ impl Transaction {
         Ok(self.decoded.keys.push_mut(key))
     }
 
+    /// The number of expired keys that were loaded since the last call.
+    #[inline]
+    pub(in crate::state) fn take_expired(&mut self) -> u64 {
+        std::mem::take(&mut self.decoded.expired)
+    }
+
     /// Ignores the decoded keys.
     #[inline]
     pub(super) fn look_up(&mut self, name: &Bytes) -> Result<(Partition, Option<StoredRecord>), Abort> {
@@ -155,7 +164,12 @@ impl Transaction {
         allowance::spend(ENTRY_COST)?;
         let partition = self.partition_of(name);
         keys::write_record(&mut self.decoded.key_buffer, self.header.namespace, partition, name);
-        let encoded = self.layers.lock().get(&self.decoded.key_buffer)?;
+        let mut layers = self.layers.lock();
+        if layers.speculation.locks.may_block(name) && layers.is_locked(name)? {
+            return Err(Abort::Locked);
+        }
+        let encoded = layers.get(&self.decoded.key_buffer)?;
+        drop(layers);
         let stored = encoded.map(|encoded| StoredRecord::decode(name, encoded)).transpose()?;
         if stored.as_ref().and_then(StoredRecord::deadline_ms).is_some_and(|at_ms| at_ms <= self.now_ms()) {
             self.depend_on_open_batch();

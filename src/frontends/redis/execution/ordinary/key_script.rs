@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_core::{allowance, mutant};
-use kv_lua::{self as lua, Budget, Invocation};
+use kv_lua::{self as lua, Budget, Invocation, ReplyUse};
 use kv_node::runtime::env::{Moment, now};
 use kv_resp::Reply;
 use kv_wire::peer::TopicKind;
@@ -17,7 +17,7 @@ use crate::execution::scripts::{NOT_IN_SCRIPTS, resolve_in_script};
 use crate::execution::step::{Decomposed, decompose};
 use crate::semantics::Entry;
 use crate::store::program::{Script, ScriptCall};
-use crate::store::script_inputs::{Missing, ScriptInputs, Source};
+use crate::store::script_inputs::{Missing, ScriptInputs, Source, Subscriptions};
 use crate::table::{Flag, Handler};
 
 const PUBLISHED_BYTES_MAX: usize = 4 << 20;
@@ -26,13 +26,14 @@ const PUBLISHED_BYTES_MAX: usize = 4 << 20;
 pub struct Scripts {
     budget: Budget,
     began: Moment,
+    subscriptions: Option<Subscriptions>,
     pub count: usize,
 }
 
 impl Scripts {
     pub fn new() -> Scripts {
         let budget = if allowance::is_limited() { Budget::brief() } else { Budget::default() };
-        Scripts { budget, began: now(), count: 0 }
+        Scripts { budget, began: now(), subscriptions: None, count: 0 }
     }
 
     /// A script that fails or lacks an input leaves `entry` as it was.
@@ -42,6 +43,9 @@ impl Scripts {
         inputs: Option<&ScriptInputs>,
         entry: &mut Entry,
     ) -> Result<Result<Reply, Reply>, Missing> {
+        if self.count == 0 {
+            self.subscriptions = inputs.and_then(|inputs| inputs.subscriptions.clone());
+        }
         self.count += 1;
         let ScriptCall { ref script, protocol, seed, is_bucket_full } = *call;
         let source = Source::find(&script.source, inputs)?;
@@ -49,12 +53,13 @@ impl Scripts {
             Ok(room) => room,
             Err(full) => return Ok(Err(full.into())),
         };
-        let (published, server) = (Published::default(), ServerCommands::new(inputs));
+        let published = Published::default();
+        let server = ServerCommands::new(inputs, self.subscriptions.as_ref());
         let mut run = ScriptRun { script, draft: entry.clone(), published, room, server, began: self.began };
         let (keys, arguments) = (script.key.as_slice(), &script.arguments);
         let invocation = Invocation { source: &source.text, shebang: source.shebang, keys, arguments, protocol, seed };
-        let result =
-            lua::execute(invocation, &mut self.budget, &mut |words| run.call(words).unwrap_or_else(Reply::from));
+        let mut redis_call = |words: &[Bytes], reply_use| run.call(words, reply_use).unwrap_or_else(Reply::from);
+        let result = lua::execute(invocation, &mut self.budget, &mut redis_call);
         let ScriptRun { draft, published: Published { messages, .. }, server, .. } = run;
         server.finish()?;
         if result.is_err() && self.budget.is_spent() {
@@ -81,13 +86,13 @@ struct Published {
 }
 
 impl Published {
-    fn add(&mut self, kind: TopicKind, words: &[Bytes]) -> CommandResult {
+    fn add(&mut self, kind: TopicKind, words: &[Bytes]) -> CommandResult<()> {
         self.bytes += weight(words);
         if self.bytes > PUBLISHED_BYTES_MAX {
             return Err(CommandError::other(format!("a script may publish at most {PUBLISHED_BYTES_MAX} bytes")));
         }
         self.messages.push((kind, words[1].clone(), words[2].clone()));
-        Ok(Reply::Integer(0))
+        Ok(())
     }
 }
 
@@ -101,11 +106,15 @@ struct ScriptRun<'a, 'e> {
 }
 
 impl ScriptRun<'_, '_> {
-    fn call(&mut self, words: &[Bytes]) -> CommandResult {
+    fn call(&mut self, words: &[Bytes], reply_use: ReplyUse) -> CommandResult {
         let ScriptRun { script, draft: entry, published, room, server, began } = self;
         let call = resolve_in_script(words, script.is_read_only, server)?;
         if let [Flag::Publishes(kind)] = call.command.flags {
-            return published.add(*kind, words);
+            published.add(*kind, words)?;
+            return match reply_use {
+                ReplyUse::Kept => server.count_receivers(*kind, &words[1]),
+                ReplyUse::Discarded => Ok(Reply::Null),
+            };
         }
         if call.reads_any_key() || call.keys().any(|key| script.key.as_ref() != Some(key)) {
             let advice = transactions_advice(b"BUCKET");

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, pending, ready};
 use kv_core::access::{Need, Right};
 use kv_core::{allowance, containment, msgpack};
-use kv_lua::{self as lua, Budget, Invocation};
+use kv_lua::{self as lua, Budget, Invocation, ReplyUse};
 use kv_node::redis::broker;
 use kv_node::runtime::workers::Workers;
 use kv_resp::{Protocol, Reply};
@@ -21,7 +21,7 @@ use super::plain;
 use crate::commands::atomic::Database;
 use crate::commands::multi::Keyspace;
 use crate::commands::pubsub::check_size;
-use crate::commands::search;
+use crate::commands::{search, transfer};
 use crate::error::{CommandError, CommandResult, aborted};
 use crate::execution::authorization::check_keys;
 use crate::execution::blocked::{awaits_new_stream, kind, narrow};
@@ -34,7 +34,7 @@ use crate::execution::step::{Decomposed, KeyCall, check_pairs, decompose};
 use crate::store::denials::{self, Denials};
 use crate::store::group::{RECEIVERS, StepKind, parse_command_step, parse_step};
 use crate::store::program::malformed;
-use crate::store::script_inputs::{Missing, ScriptInputs, Source};
+use crate::store::script_inputs::{Missing, ScriptInputs, Source, Subscriptions};
 use crate::table::{Access, Call, Command, Flag, Handler, Join};
 
 /// A transactional bucket limits the pages that one single-key command reads.
@@ -52,7 +52,8 @@ fn execute(context: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mu
     let settings = transaction.settings.clone();
     let database = Database { settings, transaction, grants, denials, abort: None, protocol: None };
     let start = out.len();
-    let (mut step_run, mut progress) = (StepRun { database, budget: None, scripts: 0 }, Progress::Done);
+    let (mut step_run, mut progress) =
+        (StepRun { database, budget: None, subscriptions: None, scripts: 0 }, Progress::Done);
     match parse_step(step) {
         Some((kind @ (StepKind::Command | StepKind::Script), protocol, strings)) => {
             let reply = Forwarded::decode(kind, strings).and_then(|one| step_run.alone(one, protocol, &mut progress));
@@ -87,6 +88,11 @@ fn execute(context: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mu
             let reply = search::run_part(&Vec::from_iter(words), &mut step_run.database);
             reply.unwrap_or_else(Reply::from).encode(protocol, out);
         }
+        Some((StepKind::Transfer, protocol, mut strings)) => {
+            containment::set_activity("move");
+            let reply = transfer::run_step(&strings.next().unwrap_or_default(), &mut step_run.database);
+            reply.unwrap_or_else(Reply::from).encode(protocol, out);
+        }
         None => Reply::from(CommandError::from(malformed("unknown step"))).encode(Protocol::Resp2, out),
     }
     step_run.database.denials.attach(out, start);
@@ -103,7 +109,7 @@ fn declared_keys(step: Bytes) -> Vec<Bytes> {
             let is_command = |part: &Bytes| part.first() != Some(&(StepKind::Exec as u8));
             parts.skip(1).filter(is_command).flat_map(declared_keys).collect()
         }
-        Some((StepKind::EventFilter | StepKind::Search, ..)) | None => vec![],
+        Some((StepKind::EventFilter | StepKind::Search | StepKind::Transfer, ..)) | None => vec![],
     }
 }
 
@@ -119,6 +125,8 @@ struct StepRun<'a> {
     database: Database<'a>,
     /// The scripts of a transaction share it.
     budget: Option<Budget>,
+    /// They also share these, which come with the first.
+    subscriptions: Option<Subscriptions>,
     /// The number of scripts that have begun.
     scripts: usize,
 }
@@ -204,9 +212,12 @@ impl StepRun<'_> {
 
     /// As in Redis, a script that raises an error keeps its earlier writes. One that exceeds a limit has no effect.
     fn script(&mut self, call: &Call, inputs: Option<&ScriptInputs>, protocol: Protocol) -> CommandResult {
-        let (StepRun { database, budget, scripts }, mut arguments) = (self, call.arguments());
+        let (StepRun { database, budget, subscriptions, scripts }, mut arguments) = (self, call.arguments());
         database.protocol = None;
         let position = std::mem::replace(scripts, *scripts + 1);
+        if position == 0 {
+            *subscriptions = inputs.and_then(|inputs| inputs.subscriptions.clone());
+        }
         let incomplete = |missing: Missing| Abort::Incomplete(missing.encode(position));
         let (first, (keys, arguments)) = (arguments.bytes()?, split_keys(&mut arguments)?);
         database.access(|transaction| keys.iter().try_for_each(|name| transaction.use_slot_of(name)))?;
@@ -214,13 +225,14 @@ impl StepRun<'_> {
         let seed = database.transaction.random();
         let invocation = Invocation { source: &source.text, shebang: source.shebang, keys, arguments, protocol, seed };
         let mut room = ScriptCheck::new(source.head(), database.transaction.is_full())?;
-        let mut server = ServerCommands::new(inputs);
+        let mut server = ServerCommands::new(inputs, subscriptions.as_ref());
         let time_max = database.settings.script_time_max;
         let budget = budget
             .get_or_insert_with(|| if allowance::is_limited() { Budget::brief() } else { Budget::timed(time_max) });
         let (is_read_only, steps) = (call.command.access == Access::Read, budget.steps());
-        let mut redis_call = |words: &[Bytes]| {
-            call_from_script(database, words, is_read_only, &mut room, &mut server).unwrap_or_else(Reply::from)
+        let mut redis_call = |words: &[Bytes], reply_use| {
+            call_from_script(database, words, reply_use, is_read_only, &mut room, &mut server)
+                .unwrap_or_else(Reply::from)
         };
         let (Ok(reply) | Err(reply)) = lua::execute(invocation, budget, &mut redis_call);
         if let Err(missing) = server.finish() {
@@ -256,6 +268,7 @@ fn interests(call: &Call, keys: Vec<Bytes>) -> Vec<Interest> {
 fn call_from_script(
     database: &mut Database,
     words: &[Bytes],
+    reply_use: ReplyUse,
     is_read_only: bool,
     room: &mut ScriptCheck,
     server: &mut ServerCommands,
@@ -266,7 +279,15 @@ fn call_from_script(
         if is_read_only {
             return Err(CommandError::other(READ_ONLY_SCRIPT));
         }
-        return publish(database, *kind, words).map(|_| Reply::Integer(0));
+        publish(database, *kind, words)?;
+        // Job queues publish in every script, and a count may cost a second run.
+        if reply_use == ReplyUse::Discarded {
+            return Ok(Reply::Null);
+        }
+        return match database.transaction.count_receivers(*kind, &words[1]) {
+            Some(count) => Ok(Reply::count(count as usize)),
+            None => server.count_receivers(*kind, &words[1]),
+        };
     }
     if is_server_command(&call) {
         return server.reply(call);
