@@ -86,7 +86,7 @@ async fn counts_include_only_live_keys() {
     assert_eq!(redis.ask("SELECT 2").await, "OK");
     set_all(&mut redis, "other", 5, "").await;
     assert_eq!(redis.ask("SELECT 0").await, "OK");
-    let keyspace = r"db0:keys=42,expires=12,avg_ttl=0\r\ndb2:keys=5,expires=0,avg_ttl=0\r\n";
+    let keyspace = r"db0:keys=42,expires=12\r\ndb2:keys=5,expires=0,avg_ttl=0\r\n";
     wait_for_reply(&mut redis, "INFO keyspace", keyspace).await;
     for command in ["GET permanent0", "GET session0", "GET missing"] {
         redis.ask(command).await;

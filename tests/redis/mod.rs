@@ -7,6 +7,7 @@
 //! - [`regions`] covers local quorums in distant zones.
 //! - [`transactional`], [`transactional_reads`] and [`transactional_faults`] cover transactional buckets.
 //! - [`shards`] and [`shard_faults`] cover those with several shards.
+//! - [`moves`] covers `MOVE` and `COPY` between them.
 //! - [`small_changes`] covers their paged strings and log deltas.
 //! - [`damaged_files`] covers lost, truncated, corrupt, unreadable and older files.
 //! - [`full_disks`] covers the reads of transactional buckets that cannot write.
@@ -18,6 +19,7 @@
 //! - [`max_bytes`], [`eviction`] and [`leader_zone`] cover those bucket properties.
 //! - [`monitoring`] covers `kv-cli top`, the commands for operators and the connection limit.
 //! - [`standalone`] covers `kv-server redis`, [`passwords`] `resp.plaintext`, and [`redirects`] `MOVED`.
+//! - [`true_replies`] covers the counts of `PUBLISH` in scripts, and values that KV does not measure.
 //! - [`acl`] covers ACL rules in a cluster.
 //! - [`functions`] covers `FUNCTION` and `FCALL`.
 //! - [`queues`] runs job queue libraries during restarts.
@@ -73,6 +75,7 @@ mod max_bytes;
 mod merging;
 mod modules;
 mod monitoring;
+mod moves;
 mod newer_commands;
 mod notifications;
 mod ordering;
@@ -96,6 +99,7 @@ mod time_limits;
 mod transactional;
 mod transactional_faults;
 mod transactional_reads;
+mod true_replies;
 
 fn seed() -> u64 {
     kv_test_support::numbers::number("KV_SEED").unwrap_or(1)

@@ -105,10 +105,8 @@ const SORT: &[Definition] = &[
     ("RPUSH", Key, Exact, "$key $small $quarter | $key 1 2 3 | $key $element"),
 ];
 
-const GENERIC: &[Definition] = &[
-    ("OBJECT", Key, SameType, "ENCODING $key | REFCOUNT $key | IDLETIME $key"),
-    ("MOVE", General, Exact, "$key $database"),
-];
+const GENERIC: &[Definition] =
+    &[("OBJECT", Key, SameType, "ENCODING $key | REFCOUNT $key"), ("MOVE", General, Exact, "$key $database")];
 
 const FIELD_EXPIRY: &[Definition] = &[
     ("HEXPIRE", Key, Exact, "$key $seconds $field_condition $counted_fields"),

@@ -119,7 +119,9 @@ async fn keyspace_section(node: &NodeHandle, age_max: Duration) -> String {
     };
     let lines = (0..node.config.node.resp.databases).filter_map(|database| {
         let count = buckets.get(&bucket_of(node, database)).filter(|count| count.keys > 0)?;
-        Some(format!("db{database}:keys={},expires={},avg_ttl=0\r\n", count.keys, count.expiring))
+        // No node sums the TTLs, so their average is known only if there are none.
+        let average = if count.expiring == 0 { ",avg_ttl=0" } else { "" };
+        Some(format!("db{database}:keys={},expires={}{average}\r\n", count.keys, count.expiring))
     });
     format!("# Keyspace\r\n{}", String::from_iter(lines))
 }

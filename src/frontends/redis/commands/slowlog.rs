@@ -42,17 +42,18 @@ pub fn reset(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
     }))
 }
 
-/// Runs a subcommand of `COMMANDLOG`, whose last argument names the log. KV does not log large requests or replies.
+/// Runs a subcommand of `COMMANDLOG`, whose last argument names the log.
 pub fn by_type(
     arguments: &Arguments,
     session: &Session,
     slow: fn(&mut Arguments, &Session) -> CommandResult<Task>,
-    if_empty: Reply,
 ) -> CommandResult<Task> {
     let (log, rest) = arguments.rest().split_last().ok_or(CommandError::Syntax)?;
     match &*Keyword::new(log) {
         "SLOW" => slow(&mut Arguments::new(arguments.command(), rest), session),
-        "LARGE-REQUEST" | "LARGE-REPLY" => Ok(Task::new(Scope::Keys(vec![]), async { Ok(if_empty) })),
+        "LARGE-REQUEST" | "LARGE-REPLY" => {
+            Err(CommandError::other("KV does not log large requests or replies; it has only the type slow"))
+        }
         _ => Err(CommandError::other("type should be one of the following: slow, large-request, large-reply")),
     }
 }

@@ -23,6 +23,7 @@ use super::socket::Socket;
 use crate::execution::push_reply;
 use crate::session::Session;
 use crate::store::Channel;
+use crate::store::profile::Buffers;
 
 /// After this long, a command that runs alone watches for the end of the input.
 pub const WATCH_DELAY: Duration = Duration::from_millis(100);
@@ -103,7 +104,14 @@ impl Background {
         if !is_sent && (self.pipeline.is_backlogged() || self.is_finishing) {
             self.socket.read_ahead(cx, message_bytes_max / 2);
         }
-        self.channel.inbox.set_output_bytes(self.pipeline.replies.bytes());
+        let input = &self.socket.input.buffer;
+        self.channel.inbox.set_buffers(Buffers {
+            input_bytes: input.len(),
+            free_input_bytes: input.capacity() - input.len(),
+            command_bytes: self.pipeline.argument_bytes(),
+            queued_replies: self.pipeline.replies.outstanding(),
+            output_bytes: self.pipeline.replies.bytes(),
+        });
         if self.channel.inbox.is_killed() && !self.socket.has_failed() {
             self.socket.fail(io::ErrorKind::ConnectionAborted.into());
             cx.waker().wake_by_ref();

@@ -41,7 +41,7 @@ pub struct QueuedCommand {
     pub client: Arc<Client>,
     work: Work,
     /// The memory of the command's words, unless it is split into several jobs.
-    word_bytes: usize,
+    pub word_bytes: usize,
     /// A batch that contained this job was refused.
     runs_alone: bool,
 }

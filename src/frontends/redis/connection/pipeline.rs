@@ -34,6 +34,8 @@ pub struct Pipeline {
     unpublished: BTreeMap<Ticket, (QueuedCommand, Reply)>,
     jobs: usize,
     jobs_max: usize,
+    /// Of the jobs.
+    argument_bytes: usize,
     reserved_bytes: usize,
     reserved_bytes_max: usize,
     /// No command starts while this many bytes of replies are unread.
@@ -52,6 +54,7 @@ impl Pipeline {
             unpublished: BTreeMap::new(),
             jobs: 0,
             jobs_max: limits.connection_calls_max as usize,
+            argument_bytes: 0,
             reserved_bytes: 0,
             reserved_bytes_max: message_bytes_max / 2,
             backlog_bytes_max: (limits.link_queue_bytes_max as usize).min(message_bytes_max / 4),
@@ -60,6 +63,10 @@ impl Pipeline {
 
     pub fn is_idle(&self) -> bool {
         self.jobs == 0
+    }
+
+    pub fn argument_bytes(&self) -> usize {
+        self.argument_bytes
     }
 
     pub fn is_backlogged(&self) -> bool {
@@ -78,6 +85,7 @@ impl Pipeline {
     /// The job starts with the next [`Pipeline::poll`], so that commands that arrived together share a batch.
     pub fn push(&mut self, job: QueuedCommand) {
         self.jobs += 1;
+        self.argument_bytes += job.word_bytes;
         self.reserved_bytes += job.reservation();
         self.queues.push(job.queue(), job);
     }
@@ -136,6 +144,7 @@ impl Pipeline {
             return;
         }
         self.jobs -= 1;
+        self.argument_bytes -= job.word_bytes;
         self.reserved_bytes -= job.reservation();
         self.replies.complete_with(job.ticket, reply, |reply| self.recorder.finish(&job.trace, reply, || job.words()));
     }

@@ -73,12 +73,16 @@ pub fn object_encoding(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
     })
 }
 
-/// The other subcommands of `OBJECT`. KV shares no values and records no accesses.
+/// The other subcommands of `OBJECT`. KV shares no values. It remembers only some reads, and only for eviction, so any
+/// idle time could make a clean-up script delete a key that is in use.
 pub fn object_usage(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     match arguments.command() {
         _ if !entry.exists()? => Ok(Reply::Null),
         "object|refcount" => Ok(Reply::Integer(1)),
-        "object|idletime" => Ok(Reply::Integer(0)),
+        "object|idletime" => Err(CommandError::other(
+            "idle time not tracked: KV does not store when a key was last read. To remove unused keys, give them a TTL \
+             and renew it with GETEX or EXPIRE, or use LRU eviction",
+        )),
         _ => Err(CommandError::other("An LFU maxmemory policy is not selected, access frequency not tracked.")),
     }
 }

@@ -15,7 +15,7 @@ use kv_wire::peer::{ClientFilter, ClientQuery, MatchedClients};
 use std::sync::atomic::Ordering::SeqCst;
 use tokio::sync::{oneshot, watch};
 
-use super::profile::{Profile, Progress};
+use super::profile::{Buffers, Profile, Progress};
 use super::statistics::Statistics;
 use crate::arguments::weight;
 
@@ -99,6 +99,11 @@ pub struct Inbox {
     /// One more than the last command's index in the [`Statistics`].
     command: AtomicUsize,
     started_us: AtomicU64,
+    /// These five are the [`Buffers`].
+    input_bytes: AtomicUsize,
+    free_input_bytes: AtomicUsize,
+    command_bytes: AtomicUsize,
+    queued_replies: AtomicUsize,
     output_bytes: AtomicUsize,
     state: Mutex<InboxState>,
 }
@@ -145,8 +150,13 @@ impl Inbox {
         self.started_us.store(started_us, Ordering::Relaxed);
     }
 
-    pub fn set_output_bytes(&self, bytes: usize) {
-        self.output_bytes.store(bytes, Ordering::Relaxed);
+    #[inline]
+    pub fn set_buffers(&self, buffers: Buffers) {
+        self.input_bytes.store(buffers.input_bytes, Ordering::Relaxed);
+        self.free_input_bytes.store(buffers.free_input_bytes, Ordering::Relaxed);
+        self.command_bytes.store(buffers.command_bytes, Ordering::Relaxed);
+        self.queued_replies.store(buffers.queued_replies, Ordering::Relaxed);
+        self.output_bytes.store(buffers.output_bytes, Ordering::Relaxed);
     }
 
     pub fn matches(&self, filters: &[ClientFilter]) -> bool {
@@ -159,7 +169,13 @@ impl Inbox {
         let progress = Progress {
             command: index.map_or("NULL", |index| statistics.commands[index].name),
             started_us: self.started_us.load(Ordering::Relaxed),
-            output_bytes: self.output_bytes.load(Ordering::Relaxed),
+            buffers: Buffers {
+                input_bytes: self.input_bytes.load(Ordering::Relaxed),
+                free_input_bytes: self.free_input_bytes.load(Ordering::Relaxed),
+                command_bytes: self.command_bytes.load(Ordering::Relaxed),
+                queued_replies: self.queued_replies.load(Ordering::Relaxed),
+                output_bytes: self.output_bytes.load(Ordering::Relaxed),
+            },
             is_blocked: state.is_blocked,
         };
         state.profile.as_ref().map(|profile| profile.line(progress)).unwrap_or_default()

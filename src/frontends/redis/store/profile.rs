@@ -41,8 +41,20 @@ pub struct Progress {
     pub command: &'static str,
     /// Since the connection opened.
     pub started_us: u64,
-    pub output_bytes: usize,
+    pub buffers: Buffers,
     pub is_blocked: bool,
+}
+
+/// What a connection held when it last waited.
+pub struct Buffers {
+    /// Received, and not parsed yet.
+    pub input_bytes: usize,
+    pub free_input_bytes: usize,
+    /// The arguments of the commands in flight.
+    pub command_bytes: usize,
+    /// The replies that are outstanding, or wait for an earlier one.
+    pub queued_replies: usize,
+    pub output_bytes: usize,
 }
 
 impl Profile {
@@ -61,8 +73,11 @@ impl Profile {
         }
     }
 
-    /// Some libraries reject a field that Redis lacks, and some require those that are zero here.
-    pub fn line(&self, Progress { command, started_us, output_bytes, is_blocked }: Progress) -> String {
+    /// Some libraries reject a field that Redis lacks, and some require all the sizes. `obl` is that of a fixed
+    /// output buffer, which KV does not have.
+    pub fn line(&self, Progress { command, started_us, buffers, is_blocked }: Progress) -> String {
+        let Buffers { input_bytes, free_input_bytes, command_bytes, queued_replies, output_bytes } = buffers;
+        let total_bytes = input_bytes + free_input_bytes + command_bytes + output_bytes;
         let Profile { id, address, database, subscriptions: [channels, patterns, shards], .. } = self;
         let [name, library, version] = [&self.name, &self.library[0], &self.library[1]].map(|name| short_name(name));
         let flags = [self.is_monitor, self.is_subscribed(), self.queued.is_some(), is_blocked, self.is_tracking];
@@ -70,8 +85,9 @@ impl Profile {
         let age = self.opened.elapsed();
         format!(
             "id={id} addr={address} laddr={} name={name} age={} idle={} flags={} db={database} sub={channels} \
-             psub={patterns} ssub={shards} multi={} qbuf=0 qbuf-free=0 argv-mem=0 obl=0 oll=0 omem={output_bytes} \
-             tot-mem={output_bytes} cmd={command} user={} resp={} lib-name={library} lib-ver={version}\n",
+             psub={patterns} ssub={shards} multi={} qbuf={input_bytes} qbuf-free={free_input_bytes} \
+             argv-mem={command_bytes} obl=0 oll={queued_replies} omem={output_bytes} tot-mem={total_bytes} \
+             cmd={command} user={} resp={} lib-name={library} lib-ver={version}\n",
             self.local_address.map(|address| address.to_string()).unwrap_or_default(),
             age.as_secs(),
             (age.as_micros() as u64).saturating_sub(started_us) / 1_000_000,

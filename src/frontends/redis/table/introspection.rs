@@ -126,7 +126,6 @@ fn document(command: &Command, group: &str) -> Reply {
     let argument = (!usage.is_empty()).then(|| Reply::map(argument.map(|(name, text)| (name, Reply::text(text)))));
     Reply::map([
         ("summary", Reply::text(if command.note.is_empty() { "As in Redis." } else { command.note })),
-        ("since", Reply::text("1.0.0")),
         ("group", Reply::text(group)),
         ("arguments", Reply::Array(argument.into_iter().collect())),
     ])

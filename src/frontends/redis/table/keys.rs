@@ -78,7 +78,7 @@ pub const GENERIC: &[Command] = &[
         .event(Event::Named("sortstore")),
     Command::new("dump", 2, Read, "key", Key(dump::dump)),
     Command::new("restore", -4, Update(Adds), RESTORE_USAGE, Key(dump::restore))
-        .note("Ignores `IDLETIME` and `FREQ`.")
+        .note("For eviction the key counts as just used, whatever `IDLETIME` and `FREQ` say.")
         .event(Event::Restore),
     Command::new("restore-asking", -4, Update(Adds), RESTORE_USAGE, Key(dump::restore)).event(Event::Restore),
     Command::new("object", -2, Read, "", Container(OBJECT)).keys(2, 2, 1),
@@ -94,9 +94,11 @@ const OBJECT: &[Command] = &[
     subcommand("object|encoding", 3, Read, "key", keys::object_encoding)
         .note("What Redis would use for a new value with these contents.")
         .flags(&[Flag::Inspects]),
-    subcommand("object|refcount", 3, Read, "key", keys::object_usage).note("Always 1.").flags(&[Flag::Inspects]),
+    subcommand("object|refcount", 3, Read, "key", keys::object_usage)
+        .note("Always 1: keys share no values.")
+        .flags(&[Flag::Inspects]),
     subcommand("object|idletime", 3, Read, "key", keys::object_usage)
-        .note("Always 0: reads are not recorded.")
+        .note("An error, because KV does not store the time of reads.")
         .flags(&[Flag::Inspects]),
     subcommand("object|freq", 3, Read, "key", keys::object_usage)
         .note("An error, as in Redis without LFU eviction.")
@@ -149,7 +151,7 @@ pub const SEVERAL_KEYS: &[Command] = &[
     .note("Like `RENAME`."),
     Command::new("move", 3, Update(AddsNothing), "key database", Task(cross_key::move_key))
         .keys(1, 1, 1)
-        .note("Both keys exist for a moment, also in transactional buckets.")
+        .note("Atomic between transactional databases. Not in `MULTI` there, and not in scripts.")
         .flags(&[Flag::WritesOtherDatabases]),
     Command::new("copy", -3, Update(Adds), "key newkey [DB database] [REPLACE]", Task(cross_key::copy))
         .atomic(atomic::copy)

@@ -17,7 +17,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("sunsubscribe", -1, Login, "[channel ...]", Handler::Control(Control::Unsubscribe(Shard))),
     Command::new("publish", 3, Login, "channel message", Task(|args, session| publish(args, session, Channel)))
         .flags(&[Flag::Publishes(Channel)])
-        .note("Counts the receivers on all nodes. In a script it replies 0."),
+        .note("Counts the receivers on all nodes, also in a script."),
     Command::new("spublish", 3, Login, "channel message", Task(|args, session| publish(args, session, Shard)))
         .flags(&[Flag::Publishes(Shard)]),
     Command::new("pubsub", -2, Login, "", Container(PUBSUB)).flags(&[Flag::DescribesServer]),

@@ -66,8 +66,10 @@ const FUNCTION: &[Command] = &[
         Task(functions::restore),
     )
     .flags(&[Flag::NotInTransaction]),
-    Command::new("function|stats", 2, Login, "", Task(functions::stats)).note("Shows no running function."),
-    Command::new("function|kill", 2, Login, "", Handler::Scripting(Scripting::Kill)).note("Always `NOTBUSY`."),
+    Command::new("function|stats", 2, Login, "", Task(functions::stats))
+        .note("Replies as if between two calls: no function is running."),
+    Command::new("function|kill", 2, Login, "", Handler::Scripting(Scripting::Kill))
+        .note("`NOTBUSY`, as between two calls. Functions stop at their limits."),
 ];
 
 const SCRIPT: &[Command] = &[

@@ -1,7 +1,6 @@
 //! The commands about a connection or the node that serves it.
 
 use kv_core::access::Right;
-use kv_resp::Reply;
 
 use super::command::Class::{Cluster, Login, Open, Read};
 use super::command::Handler::{self, Container, Key, Session, Stateless, Task};
@@ -104,22 +103,22 @@ const COMMANDLOG: &[Command] = &[
         4,
         Cluster(Right::Watch),
         "count type",
-        Task(|args, session| slowlog::by_type(args, session, slowlog::get, Reply::Array(vec![]))),
+        Task(|args, session| slowlog::by_type(args, session, slowlog::get)),
     )
-    .note("`SLOW` is the `SLOWLOG`. The other two logs are always empty."),
+    .note("`SLOW` is the `SLOWLOG`. The other two types are an error."),
     Command::new(
         "commandlog|len",
         3,
         Cluster(Right::Watch),
         "type",
-        Task(|args, session| slowlog::by_type(args, session, slowlog::len, Reply::Integer(0))),
+        Task(|args, session| slowlog::by_type(args, session, slowlog::len)),
     ),
     Command::new(
         "commandlog|reset",
         3,
         Cluster(Right::Admin),
         "type",
-        Task(|args, session| slowlog::by_type(args, session, slowlog::reset, Reply::OK)),
+        Task(|args, session| slowlog::by_type(args, session, slowlog::reset)),
     ),
 ];
 
