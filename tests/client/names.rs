@@ -115,13 +115,14 @@ async fn many_are_deleted_by_prefix_or_by_list() {
     assert_eq!((code(&deleted), stdout(&deleted)), (0, "not found, nothing was deleted\n"));
 
     fill().await;
+    let delete_listed = ["delete", "-", "--bucket", "default"];
     // A list in another form could name other keys.
-    let plain = cli_with_input(&cluster, &["delete", "-"], b"user 1\nstay\n").await;
+    let plain = cli_with_input(&cluster, &delete_listed, b"user 1\nstay\n").await;
     assert!(code(&plain) == 2 && stderr(&plain).contains("kv-cli keys --json"), "{plain:?}");
     let listed = cli(&cluster, &["keys", "--json", "--prefix", "user "]).await.stdout;
-    let deleted = cli_with_input(&cluster, &["delete", "-"], listed.leak()).await;
+    let deleted = cli_with_input(&cluster, &delete_listed, listed.leak()).await;
     assert_eq!((code(&deleted), stdout(&deleted)), (0, "deleted 41 keys\n"));
-    let deleted = cli_with_input(&cluster, &["delete", "-"], b"\"stay\"\n\"gone\"\n").await;
+    let deleted = cli_with_input(&cluster, &delete_listed, b"\"stay\"\n\"gone\"\n").await;
     assert_eq!(stdout(&deleted), "deleted 1 key; 1 not found\n");
 
     // A variable that is not set is no wish to delete everything.
@@ -130,6 +131,30 @@ async fn many_are_deleted_by_prefix_or_by_list() {
         code(&everything) == 2 && stderr(&everything).contains("kv-cli keys --json --bucket default"),
         "{everything:?}"
     );
+}
+
+#[tokio::test]
+async fn a_list_is_deleted_only_from_a_bucket_that_is_named() {
+    let cluster = FakeCluster::start(1, 1).await;
+    let client = Client::connect(cluster.addresses()).await.unwrap();
+    for bucket in ["default", "db2"] {
+        client.put("user", "x").bucket(bucket).await.unwrap();
+    }
+    let count = async |bucket| stdout(&cli(&cluster, &["keys", "--count", "--bucket", bucket]).await).to_owned();
+    let listed: &[u8] = cli(&cluster, &["keys", "--json", "--bucket", "db2"]).await.stdout.leak();
+
+    let unnamed = cli_with_input(&cluster, &["delete", "-"], listed).await;
+    assert!(code(&unnamed) == 2 && stderr(&unnamed).contains("Add --bucket NAME"), "{unnamed:?}");
+    let exported = b"{\"bucket\":\"db2\",\"key\":\"user\",\"values\":[{\"value\":\"x\"}]}\n";
+    for command in ["delete", "import"] {
+        let conflicting = cli_with_input(&cluster, &[command, "-", "--bucket", "default"], exported).await;
+        assert_eq!(code(&conflicting), 2, "{conflicting:?}");
+    }
+    assert_eq!([count("default").await, count("db2").await], ["1\n", "1\n"]);
+
+    let named = cli_with_input(&cluster, &["delete", "-", "--bucket", "db2"], listed).await;
+    assert_eq!((code(&named), stdout(&named)), (0, "deleted 1 key\n"));
+    assert_eq!([count("default").await, count("db2").await], ["1\n", "0\n"]);
 }
 
 /// Has a shell run a command as it was printed.

@@ -3,8 +3,9 @@
 use std::ffi::OsString;
 use std::time::Instant;
 
-use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 use indicatif::{ProgressBar, ProgressStyle};
 use kv_admin::buckets::{next_keys, transactional};
 use kv_admin::bulk_delete::{Keys, Request, Tally, listed};
@@ -24,15 +25,15 @@ Without --context, the key is read first with the bucket's R and only the values
 survives. Deleting a missing key writes nothing and is not an error.
 
 --prefix counts the matching keys and asks for confirmation on standard input, unless --yes is given. The key - \
-deletes the keys listed on standard input without asking. Neither is atomic, and both can be run again after an error \
-or Ctrl-C.
+deletes the keys listed on standard input without asking, and needs --bucket because a list does not name its bucket. \
+Neither is atomic, and both can be run again after an error or Ctrl-C.
 
 Examples:
   kv-cli delete foo
   kv-cli delete foo 3                 wait until 3 replicas have persisted the delete
   kv-cli delete foo --context 0a01    delete only the values that a read returned
   kv-cli delete --bucket carts --prefix 2024-
-  kv-cli keys --json | grep -v keep | kv-cli delete -";
+  kv-cli keys --json --bucket carts | grep -v keep | kv-cli delete - --bucket carts";
 
 const NOT_FOUND: &str = "not found, nothing was deleted";
 
@@ -51,6 +52,9 @@ pub struct Delete {
     pub servers: Option<String>,
     #[command(flatten)]
     quorum: WriteQuorum,
+    // This precedes `keyed`, which removes the bucket from the matches.
+    #[command(flatten)]
+    bucket_source: BucketSource,
     #[command(flatten)]
     keyed: KeyOptions,
     /// Causal context from `read --json`; deletes only the values of that read
@@ -62,6 +66,33 @@ pub struct Delete {
     /// Do not ask for confirmation
     #[arg(long, requires = "prefix")]
     yes: bool,
+}
+
+/// Tells `--bucket default` from the option's default value.
+#[derive(Debug)]
+struct BucketSource {
+    is_explicit: bool,
+}
+
+impl FromArgMatches for BucketSource {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<BucketSource, clap::Error> {
+        Ok(BucketSource { is_explicit: matches.value_source("bucket") == Some(ValueSource::CommandLine) })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = BucketSource::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Args for BucketSource {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -89,6 +120,14 @@ impl Delete {
             (_, None) if self.context.is_some() => {
                 return Err(CliError::Usage(
                     "--context applies to one key and cannot be used with a list of keys".into(),
+                ));
+            }
+            // The lines cannot name the bucket instead: a filter such as `grep user` would match that name too.
+            (_, None) if !self.bucket_source.is_explicit => {
+                return Err(CliError::Usage(
+                    "nothing was deleted, because a list of keys does not say which bucket they are in. Add \
+                     --bucket NAME, or --bucket default if they were listed without that option"
+                        .into(),
                 ));
             }
             (_, None) => listed()?,
