@@ -1,6 +1,7 @@
 //! One node's part in a shard's Raft group, shared between its supervisor, its clients and its peers' messages.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -178,6 +179,12 @@ impl Group {
             (totals.keys, totals.expiring, totals.bytes);
         leading.report.evicted = evicted;
         Some(leading)
+    }
+
+    /// A lower bound on the steps that have ever used several hash slots.
+    pub(crate) fn cross_slot_count(&self) -> u64 {
+        let recorded = self.replica().map_or(0, |replica| replica.machine.header().cross_slot);
+        recorded.max(self.settings.counters.cross_slot.load(Ordering::Relaxed))
     }
 
     /// See [`ReplicaStatus::leader`].

@@ -146,12 +146,14 @@ impl Leader {
 
     fn input(&self, executor: &Executor<Requester>) -> Input {
         let host = &self.replica.storage.host;
+        let is_disk_full = self.is_disk_full.load(Ordering::Relaxed);
         Input {
             now_ms: host.now_ms(executor.time_ms()),
-            is_disk_full: self.is_disk_full.load(Ordering::Relaxed),
+            is_disk_full,
             has_older_nodes: !host.node().redis.gate.allows(Feature::Version6),
             allows_version_8: host.node().redis.gate.allows(Feature::Version8),
             allows_version_9: host.node().redis.gate.allows(Feature::Version9),
+            records_cross_slot: !is_disk_full && host.node().redis.gate.allows(Feature::Version10),
         }
     }
 }

@@ -366,3 +366,20 @@ async fn pipelined_commands_over_several_shards_keep_their_order() {
         }
     }
 }
+
+#[tokio::test]
+async fn transactions_that_spanned_slots_are_remembered_after_restarts() {
+    // The second one only reads, so it would not reach the log by itself.
+    for (command, reply) in [("RPUSH jobs a b; LMOVE jobs active LEFT LEFT", "a"), ("SINTER b c", "[]")] {
+        let mut nodes = Nodes::start_sharded(3, 1, TIMING).await;
+        until_enabled(&nodes, VERSIONS.1).await;
+        let mut redis = nodes.connect(1).await;
+        redis.expect("SET a 1", "OK").await;
+        redis.expect(command, reply).await;
+        nodes.cluster.kill(&[1, 2, 3]);
+        nodes.run_all().await;
+        nodes.healthy_leader(0).await;
+        assert_reports(&nodes, "bucket set default shards=6", false, "1 of its transactions, scripts or commands used");
+        assert_eq!(cli_json(&nodes, "bucket shards default")["cross_slot_transactions"], 1);
+    }
+}

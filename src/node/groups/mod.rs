@@ -69,7 +69,7 @@ pub trait Groups: Any + Send + Sync {
     /// The number of hash slots whose shards this node has found to be down.
     fn failed_slots(&self, bucket: &[u8]) -> usize;
 
-    /// For each bucket with one shard, how many transactions on this node have used several hash slots.
+    /// For each bucket with one shard, how many transactions this node knows to have used several hash slots.
     fn cross_slot_counts(&self) -> BTreeMap<String, u64>;
 
     fn search_usage(&self) -> SearchUsage;

@@ -90,8 +90,8 @@ pub fn suggest(all: &[ShardReport], running: &[ReshardReport], stats: &[StatsRep
         Some(Advice {
             summary: format!("Transactional bucket {bucket} has {cause} per shard."),
             details: vec![
-                "A shard uses one disk and one core. None of the bucket's transactions has spanned hash slots \
-                 since the nodes started, so it can get more shards while it serves."
+                "A shard uses one disk and one core. None of the bucket's transactions has spanned hash slots, \
+                 so it can get more shards while it serves."
                     .into(),
             ],
             commands: vec![format!("kv-cli{cluster} bucket set {} shards={count}", quoted(name))],

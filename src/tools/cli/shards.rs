@@ -72,7 +72,7 @@ impl Shards {
         resharding::print(&running, &[], &[], &connection.as_arguments(None), output);
         if shards.len() == 1 {
             output.paragraph().line(format_args!(
-                "Since the running nodes started, {} used several hash slots, which needs a bucket with one shard.",
+                "So far, {} used several hash slots, which needs a bucket with one shard.",
                 count(cross_slot, "transaction")
             ));
         }
@@ -84,13 +84,15 @@ impl Shards {
 async fn count_cross_slot(client: &Client, bucket: &str) -> Result<(u64, bool), ClientError> {
     let counter = format!("{CROSS_SLOT_COUNTER}{bucket}");
     let responses = ask_all(client, Inspect::Stats).await?;
-    let mut sum = 0;
+    // Every replica has the bucket's count.
+    let mut highest = 0;
     for (_, response) in &responses {
         if let Ok(Inspection::Stats(stats)) = response {
-            sum += stats.counters.iter().find(|(name, _)| *name == counter).map_or(0, |(_, count)| *count);
+            let count = stats.counters.iter().find(|(name, _)| *name == counter).map_or(0, |(_, count)| *count);
+            highest = highest.max(count);
         }
     }
-    Ok((sum, responses.iter().all(|(_, response)| response.is_ok())))
+    Ok((highest, responses.iter().all(|(_, response)| response.is_ok())))
 }
 
 fn table(shards: &[ShardReport]) -> Table {

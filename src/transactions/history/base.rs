@@ -29,7 +29,8 @@ pub fn position_of(snapshot: &Snapshot, group: u64, generation: u32, began_ms: u
 }
 
 pub fn read(snapshot: &Snapshot, position: Position, cursor: BaseCursor, bytes_max: usize) -> PageResult<BasePage> {
-    let header = snapshot.checkpoint.header;
+    // The archiver may be of release 0.1.7, which cannot decode the count.
+    let header = Header { cross_slot: 0, ..snapshot.checkpoint.header };
     // Earlier namespaces are flushed.
     let after = cursor.after.max(Bytes::copy_from_slice(&header.namespace.to_be_bytes()));
     let (chunk, chunk_digest) = snapshot.chunk(after, bytes_max)?;

@@ -158,7 +158,9 @@ impl BatchReader {
         self.position = Position { next_ms: time_ms, ..at_header(self.position, &batch.header) };
         let changes = without_replies(&batch.changes);
         let deltas = without_replies(&batch.deltas);
-        self.batches.push(TimedBatch { time_ms, batch: Batch { changes, deltas, created: vec![], ..batch } });
+        // The archiver may be of release 0.1.7, which cannot decode the count.
+        let header = Header { cross_slot: 0, ..batch.header };
+        self.batches.push(TimedBatch { time_ms, batch: Batch { header, changes, deltas, created: vec![], ..batch } });
     }
 
     fn note_flushes(&mut self, batch: &Batch, time_ms: u64) {

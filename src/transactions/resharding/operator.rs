@@ -85,8 +85,9 @@ impl Transactions {
             return Err(refusal(bucket, "with keys, that needs release 0.1.7 on every member; upgrade the others"));
         }
         let name = Bytes::from(bucket.to_owned());
-        let (parents, survey) = tokio::join!(self.report_led_shards(&name), self.survey(&name, true));
-        let parents = parents?;
+        let parents = self.report_led_shards(&name).await?;
+        // After a restart, the replicas know of earlier cross-slot transactions only once a leader has applied its log.
+        let survey = self.survey(&name, true).await;
         let unavailable = |reason: &str| self.unavailable(format!("bucket '{bucket}' keeps its shards: {reason}"));
         if let Some(store) = survey.silent().next() {
             let node = self.node().ring.load().ring.node_of(store);
@@ -94,12 +95,11 @@ impl Transactions {
         } else if parents.iter().any(|parent| parent.group.leader.is_none()) {
             return Err(unavailable("a shard has no leader; see `kv-cli status`"));
         }
-        // Each node counts only what it has run as a leader, so the check needs the answers of all.
-        let cross_slot: u64 = survey.states().map(|(_, state)| state.cross_slot).sum();
+        let cross_slot = survey.states().map(|(_, state)| state.cross_slot).fold(0, u64::max);
         if cross_slot > 0 && !is_forced {
             let reason = format!(
-                "since the nodes started, {cross_slot} of its transactions, scripts or commands used several hash \
-                 slots, which would then fail with CROSSSLOT. Give their keys a common hash tag, and then pass --force"
+                "{cross_slot} of its transactions, scripts or commands used several hash slots, which would then fail \
+                 with CROSSSLOT. Give their keys a common hash tag, and then pass --force"
             );
             return Err(refusal(bucket, &reason));
         }

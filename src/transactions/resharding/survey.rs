@@ -1,7 +1,6 @@
 //! Asks all nodes what they know about a bucket's resharding.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -118,7 +117,7 @@ impl Transactions {
             available_bytes: free.map(|free| free.saturating_sub(config.storage.disk_free_bytes_min)),
             // A disk that fills up at once makes a write fail, which must not hide the cause.
             is_disk_full: gate.is_exhausted() || !gate.is_open() && !gate.has_failed(),
-            cross_slot: serving.iter().map(|group| group.settings.counters.cross_slot.load(Ordering::Relaxed)).sum(),
+            cross_slot: serving.iter().map(|group| group.cross_slot_count()).sum(),
             has_requests: self.other_shards(bucket).iter().any(|group| group.client.tracker.has_requests()),
             copies: copies.collect(),
         }

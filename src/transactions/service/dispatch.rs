@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
@@ -127,8 +126,7 @@ impl Groups for Transactions {
     }
 
     fn cross_slot_counts(&self) -> BTreeMap<String, u64> {
-        let count =
-            |group: Arc<Group>| (group.host.bucket_name(), group.settings.counters.cross_slot.load(Ordering::Relaxed));
+        let count = |group: Arc<Group>| (group.host.bucket_name(), group.cross_slot_count());
         self.all().into_iter().filter(|group| group.shard() == Shard::ONLY).map(count).collect()
     }
 

@@ -37,10 +37,13 @@ pub struct Header {
     /// The number of keys that have ever been evicted.
     #[serde(default)]
     pub evicted: u64,
-    /// The number of messages that have ever been published. Set after execution, and zero while a member runs release
-    /// 0.1.3, which cannot decode it.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    /// The number of messages that have ever been published. Set after execution.
+    #[serde(default)]
     pub published: u64,
+    /// The number of steps that have ever used several hash slots. Zero while a member runs release 0.1.7, which cannot
+    /// decode it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub cross_slot: u64,
 }
 
 fn is_zero(number: &u64) -> bool {

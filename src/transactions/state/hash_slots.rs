@@ -1,7 +1,8 @@
 //! Keeps a transaction within its shard, and within one hash slot.
 //!
 //! The rule is about slots so that it does not depend on the number of shards. A bucket with one shard only counts the
-//! transactions that break it.
+//! transactions that break it. The count is in the header, so the check before a resharding sees it on every replica and
+//! after every restart.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,12 +11,15 @@ use kv_core::mutant;
 use kv_core::shard::{Shard, hash_slot};
 
 use super::abort::Abort;
+use super::entry::Entry;
+use super::keys;
 use super::transaction::Transaction;
 
 /// What this node has executed for a group.
 #[derive(Default)]
 pub struct Counters {
     pub steps: AtomicU64,
+    /// Also has the steps that the header lacks, such as the reads of a follower.
     pub cross_slot: AtomicU64,
     /// These three are described by [`kv_node::groups::SearchUsage`].
     pub searches: AtomicU64,
@@ -45,8 +49,23 @@ impl Transaction {
             self.settings.counters.steps.fetch_add(1, Ordering::Relaxed);
             if matches!(slot_use, SlotUse::Several) {
                 self.settings.counters.cross_slot.fetch_add(1, Ordering::Relaxed);
+                self.is_cross_slot = self.input.records_cross_slot;
             }
         }
+    }
+
+    pub(super) fn is_first_cross_slot(&self) -> bool {
+        self.is_cross_slot && self.header.cross_slot == 0
+    }
+
+    /// Later steps without an effect are counted with whichever batch comes next.
+    #[cold]
+    pub(super) fn count_cross_slot(&mut self) {
+        if self.is_first_cross_slot() {
+            // Any change makes a batch, and the reply waits for it. Only the child of a resharding uses this key.
+            self.layers.lock().put(Entry::new(&keys::copy_position(), b""));
+        }
+        self.header.cross_slot += 1;
     }
 
     /// Loading a key does this too.

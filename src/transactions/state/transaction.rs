@@ -79,6 +79,8 @@ pub struct Transaction {
     pub(super) evictor: Evictor,
     pub(super) cleanup: Cleanup,
     pub(super) slot_use: SlotUse,
+    /// Whether the step has succeeded with several hash slots, and the header is to count it.
+    pub(super) is_cross_slot: bool,
     /// The names that this transaction has written.
     pub(super) written: Vec<Bytes>,
     /// Whether any of those writes may concern a blocked request.
@@ -122,6 +124,7 @@ impl Transaction {
             evictor: Evictor::default(),
             cleanup: Cleanup::default(),
             slot_use: SlotUse::Unrestricted,
+            is_cross_slot: false,
             written: vec![],
             wakes_waiters: false,
             tracked: None,
@@ -148,6 +151,7 @@ impl Transaction {
     pub(super) fn begin(&mut self) {
         (self.earlier_header, self.earlier_messages) = (self.header, self.messages.len());
         (self.bytes, self.adds_data, self.wakes_waiters) = (0, false, false);
+        self.is_cross_slot = false;
     }
 
     /// Runs `body`, and turns its panic into an error, after which the caller must roll back.
@@ -180,7 +184,12 @@ impl Transaction {
         }
         self.undo.clear();
         self.commit_resident();
-        Ok(self.has_effect())
+        let has_effect = self.has_effect();
+        // This comes last, because the count does not make a read a write.
+        if self.is_cross_slot {
+            self.count_cross_slot();
+        }
+        Ok(has_effect)
     }
 
     pub(super) fn has_effect(&self) -> bool {
@@ -193,7 +202,7 @@ impl Transaction {
     /// Whether the step has so far only read the committed state.
     pub(super) fn is_committed_read(&mut self) -> Result<bool, Abort> {
         self.encode_all()?;
-        Ok(self.take_dependency() == Dependency::Committed && !self.has_effect())
+        Ok(self.take_dependency() == Dependency::Committed && !self.has_effect() && !self.is_first_cross_slot())
     }
 
     /// Discards everything that the step has done so far.
