@@ -66,6 +66,8 @@ pub enum Mutant {
     SkipLastLeaf,
     /// A write without a context is acknowledged even though it found a newer one that hides it.
     StayOvertaken,
+    /// The hybrid clock keeps the highest offset that it has seen, also after the clocks were corrected.
+    KeepClockOffset,
     /// Every claim on a key is granted, and a read-modify-write succeeds even after another node has claimed the key.
     IgnoreClaims,
     /// Concurrent writes without a context are kept as siblings.

@@ -108,6 +108,7 @@ impl Machine {
             life: Mutex::default(),
             is_paused: watch::Sender::default(),
         });
+        machine.set_clock(sim, skew_ms);
         let host = machine.clone();
         sim.host(machine.name.clone(), move || host.clone().run_with_pauses());
         machine
@@ -133,8 +134,13 @@ impl Machine {
     }
 
     /// Sets the wall clock's offset.
-    pub fn set_clock(&self, skew_ms: i64) {
+    pub fn set_clock(&self, sim: &turmoil::Sim, skew_ms: i64) {
         self.skew_ms.store(skew_ms, Ordering::Relaxed);
+        self.recorder.set_clock(sim.elapsed(), self.config.node.id.0, skew_ms);
+    }
+
+    pub fn step_clock(&self, sim: &turmoil::Sim, step_ms: i64) {
+        self.set_clock(sim, self.skew_ms.load(Ordering::Relaxed) + step_ms);
     }
 
     /// Erases the drive. Under [`Mutant::ContinueAfterWipe`](kv_core::mutants::Mutant), the store keeps its ID.

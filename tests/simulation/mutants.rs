@@ -106,6 +106,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::JudgeByTheRead, &[0]),
     (Mutant::StayOvertaken, &[18]),
     (Mutant::KeepOldCommands, &[17]),
+    (Mutant::KeepClockOffset, &[5]),
     (Mutant::SwitchBeforeProof, &[1]),
     (Mutant::SwitchBeforeAcknowledged, &[32]),
     (Mutant::RetireBeforeAcknowledged, &[30]),
@@ -279,6 +280,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
             Plan { restore_after: Some(Duration::from_millis(50)), repair_ms: Some(1000), ..restoring_plan(seed) }
         }
         Mutant::MergeOutdated => restoring_plan(seed),
+        Mutant::KeepClockOffset => Plan::stepping_clocks(seed),
         _ if Mutant::REAPING.contains(&mutant) => reaping_plan(mutant, seed),
         _ if Mutant::EXPIRY.contains(&mutant) => Plan::expiring(seed),
         _ if Mutant::COUNTING.contains(&mutant) => counting_plan(seed),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use kv::client::Client;
 use kv::config::Config;
-use kv_checkers::history::Fault;
+use kv_checkers::history::{Fault, Quorums};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -270,6 +270,22 @@ impl Plan {
         plan.skew_max_ms = 500;
         plan.habits.characters = &[Character::Plain];
         plan.habits.apart = true;
+        plan
+    }
+
+    /// Clocks step and are corrected, nodes restart, and both sides of partitions then write without contexts. Each key
+    /// has few writes, so that its last ones are often on different sides.
+    pub fn stepping_clocks(seed: u64) -> Plan {
+        let mut plan = Plan::plain(seed);
+        plan.nodes = 3;
+        plan.skew_max_ms = 0;
+        plan.set_faults(&[Kind::StepClocks, Kind::StepClocks, Kind::Reboot, Kind::Lonely]);
+        plan.temper.pause_max = Duration::from_secs(2);
+        plan.temper.fault_min = Duration::from_secs(1);
+        plan.temper.fault_max = Duration::from_secs(4);
+        plan.habits.quorums = Some(Quorums { n: 3, r: 1, w: 1, pr: 0, pw: 0, sloppy: true, local: false });
+        plan.habits.pause_max = Duration::from_millis(200);
+        plan.habits.keys = 60;
         plan
     }
 

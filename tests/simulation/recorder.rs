@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use kv::core::id::StoreId;
 use kv::core::key::Key;
@@ -10,7 +11,8 @@ use kv::core::version::{Dot, Object, Payload};
 use kv::node::env::Observer;
 use kv_checkers::history::collections::{Command, Event};
 use kv_checkers::history::{
-    Call, ClientId, Fault, History, Micros, OperationId, Outcome, Quorums, What, WriteId, merging, transactions,
+    Call, ClientId, ClockOffset, Fault, History, Micros, OperationId, Outcome, Quorums, What, WriteId, merging,
+    transactions,
 };
 
 use crate::expiring;
@@ -76,10 +78,9 @@ pub struct AppliedBatch {
 }
 
 impl Recorder {
-    pub fn new(lww_bucket: &'static str, clock_skew_max: Micros, has_drift: bool, grace: Micros) -> Arc<Recorder> {
+    pub fn new(lww_bucket: &'static str, clock_skew_max: Micros, grace: Micros) -> Arc<Recorder> {
         let mut history = History::default();
         (history.clock_skew_max, history.grace) = (clock_skew_max, grace);
-        history.has_clock_drift = has_drift;
         history.declare_lww(lww_bucket);
         Arc::new(Recorder { state: Mutex::new(State { history, ..State::default() }) })
     }
@@ -137,6 +138,11 @@ impl Recorder {
 
     pub fn record(&self, what: What) {
         self.state().record(what);
+    }
+
+    pub fn set_clock(&self, at: Duration, node: u32, offset_ms: i64) {
+        let offset = ClockOffset { at: at.as_micros() as Micros, node, offset_us: offset_ms * 1000 };
+        self.state().history.clock_offsets.push(offset);
     }
 
     pub fn count(&self, name: impl Into<String>) {

@@ -25,7 +25,7 @@ use crate::explore::resharding::Resharder;
 use crate::explore::{cluster_clients, databases, durability, indexes, large_values, lasting, shared_pages};
 use crate::judge::{judge, wait_until_whole};
 use crate::machine::Machine;
-use crate::nemesis::{CLOCK_JUMP_MS, Kind, LATENCY_MAX, LATENCY_MIN, Nemesis};
+use crate::nemesis::{CLOCK_JUMP_MS, CLOCK_STEP_MS_MAX, Kind, LATENCY_MAX, LATENCY_MIN, Nemesis};
 use crate::operator::{Deed, Desk, Operator};
 use crate::plan::Plan;
 use crate::recorder::{Counts, Recorder};
@@ -142,9 +142,10 @@ pub fn run(plan: Plan) -> Report {
     let papers = plan.is_locked.then(|| Rc::new(Papers::new()));
     let tls = papers.as_deref().map(Papers::for_nodes);
     let jump_ms = if plan.temper.faults.contains(&Kind::ClockJump) { CLOCK_JUMP_MS } else { 0 };
-    let skew_max_ms = (2 * plan.skew_max_ms + jump_ms) as u64;
+    let step_ms = if plan.temper.faults.contains(&Kind::StepClocks) { CLOCK_STEP_MS_MAX } else { 0 };
+    let skew_max_ms = (2 * plan.skew_max_ms + jump_ms + step_ms) as u64;
     let grace_us = plan.grace_ms.unwrap_or_default() * 1000;
-    let recorder = Recorder::new(LWW, skew_max_ms * 1000, plan.has_clock_drift(), grace_us);
+    let recorder = Recorder::new(LWW, skew_max_ms * 1000, grace_us);
     let mut sim = kv_simulated_net::builder()
         .rng_seed(plan.seed)
         .epoch(UNIX_EPOCH + EPOCH)
@@ -243,7 +244,7 @@ pub fn run(plan: Plan) -> Report {
     let machines = cluster.nodes.iter().map(|node| node.machine.clone()).collect();
     sim.client("judge", judging(stage.clone(), machines));
 
-    let copied = plan.copy.then(|| Recorder::new(LWW, 0, false, 0));
+    let copied = plan.copy.then(|| Recorder::new(LWW, 0, 0));
     let (seed, temper, part) = (plan.seed, plan.temper.clone(), plan.part.clone());
     // Most Redis clients keep their network, so that they observe both sides of a partition.
     let exposed = if plan.has_redis_workload() { &clients[..1] } else { &clients[..] };

@@ -58,6 +58,10 @@ plans! {
     seeds_pass_with_deposed_leaders: Plan::deposed_leaders,
     /// A subscriber gets every message of a transactional bucket or is disconnected.
     seeds_pass_with_transaction_messages: Plan::transaction_messages,
+    /// Once the clocks agree again, the later of two writes with disjoint quorums wins.
+    seeds_pass_with_stepping_clocks: Plan::stepping_clocks,
+    /// Redis commands stay linearizable while timestamps fall.
+    seeds_pass_with_redis_and_stepping_clocks: Plan::redis_with_stepping_clocks,
     /// Values neither expire early nor return, although clocks are skewed and jump.
     #[ignore = "slow: `make sim`"]
     seeds_pass_while_values_expire: Plan::expiring,

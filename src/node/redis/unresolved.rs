@@ -4,7 +4,8 @@
 //! its connection's next command on the key, or never. Three rules ensure that:
 //!
 //! 1. A forwarded write carries the highest timestamp that it may get. A primary that would exceed it returns the write
-//!    unexecuted, and the sender, if it still waits, sends it again with a later limit.
+//!    unexecuted, and the sender, if it still waits, sends it again with a later limit. The replica checks this against
+//!    the key's timestamp too, since clocks can fall.
 //! 2. After an unknown outcome, this node records that limit here.
 //! 3. Its next command on the key waits until the limit has passed, claims the key with a higher ballot and writes it,
 //!    even if it only reads. That version outranks the unknown write wherever it turns up.

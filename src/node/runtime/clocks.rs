@@ -19,6 +19,7 @@ use kv_core::sync::lock;
 use kv_wire::heartbeat::Told;
 
 use crate::runtime::env::BootTime;
+use crate::runtime::hybrid::SAMPLE_LIFETIME;
 
 /// A response with a longer round trip is too imprecise to use.
 const ROUND_TRIP_MS_MAX: u64 = APART_MS_MAX / 2;
@@ -26,6 +27,7 @@ const ROUND_TRIP_MS_MAX: u64 = APART_MS_MAX / 2;
 const ANSWERS_WITHOUT_MAJORITY: u32 = 20;
 /// An older sample says too little about a clock to destroy data by it.
 const SAMPLE_AGE_MS_MAX: i64 = 60_000;
+const CONFIRMATION_MS: i64 = SAMPLE_LIFETIME.as_millis() as i64;
 const ADVICE: &str = "; synchronize the clocks, for example with NTP";
 /// The value of `agreed` before a majority has agreed.
 const UNKNOWN: i64 = i64::MIN;
@@ -36,6 +38,10 @@ pub struct Clocks {
     state: Mutex<ClockState>,
     /// This machine's boot time in Unix milliseconds, according to the majority.
     agreed: AtomicI64,
+    /// When a peer's clock last matched `agreed`, in milliseconds since boot.
+    confirmed_ms: AtomicI64,
+    /// The boot time according to this node's clock, if the majority has contradicted that for some time.
+    outvoted: AtomicI64,
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +50,8 @@ struct ClockState {
     own: Clock,
     /// Whether skew is measured against a majority or only against this node.
     by_majority: bool,
+    /// Since when the peers have contradicted this node's clock, in milliseconds since boot.
+    contradicted_ms: Option<i64>,
 }
 
 #[derive(Debug, Default)]
@@ -62,7 +70,7 @@ struct Clock {
 
 impl Default for Clocks {
     fn default() -> Self {
-        Clocks { state: Mutex::default(), agreed: AtomicI64::new(UNKNOWN) }
+        Clocks { state: Mutex::default(), agreed: UNKNOWN.into(), confirmed_ms: 0.into(), outvoted: UNKNOWN.into() }
     }
 }
 
@@ -75,6 +83,18 @@ impl Clocks {
         }
         let right_ms = agreed.saturating_add(millis(at())).max(0) as u64;
         if right_ms.abs_diff(own_ms) > APART_MS_MAX { right_ms } else { own_ms }
+    }
+
+    /// The majority's time, as far as timestamps may rely on it.
+    ///
+    /// A node that hears no peer cannot tell whether all clocks have been corrected meanwhile, and its writes must not
+    /// keep the old time if they have. So an unconfirmed time overrules only a clock that it was seen to contradict.
+    pub(crate) fn majority_ms(&self, own_ms: u64, at: BootTime) -> Option<u64> {
+        let agreed = self.agreed.load(Ordering::Relaxed);
+        let at_ms = millis(at);
+        let is_confirmed = at_ms - self.confirmed_ms.load(Ordering::Relaxed) < CONFIRMATION_MS;
+        let is_outvoted = || is_near(own_ms as i64 - at_ms, self.outvoted.load(Ordering::Relaxed));
+        (agreed != UNKNOWN && (is_confirmed || is_outvoted())).then(|| agreed.saturating_add(at_ms).max(0) as u64)
     }
 
     /// The peers' times that are far from this node's, for as long as no majority has told which is correct.
@@ -106,8 +126,30 @@ impl Clocks {
         let clock = state.others.entry(by.store).or_default();
         (clock.node, clock.began) = (by.node, began(told.wall_ms + told.round_trip_ms / 2));
         (clock.answers, clock.sampled_ms) = (clock.answers.saturating_add(1), millis(at));
+        let theirs = clock.began;
         state.own.began = began(own_ms);
         state.compare().inspect(|agreed| self.agreed.store(*agreed, Ordering::Relaxed));
+        self.confirm(&mut state, theirs, millis(at));
+    }
+
+    /// Updates what [`Clocks::majority_ms`] relies on, after a sample that implies the boot time `theirs`.
+    fn confirm(&self, state: &mut ClockState, theirs: i64, at_ms: i64) {
+        let agreed = self.agreed.load(Ordering::Relaxed);
+        let own = state.own.began;
+        let is_confirmed = is_near(theirs, agreed);
+        if is_confirmed {
+            self.confirmed_ms.store(at_ms, Ordering::Relaxed);
+        }
+        if is_near(own, theirs) || is_near(own, agreed) {
+            state.contradicted_ms = None;
+            self.outvoted.store(UNKNOWN, Ordering::Relaxed);
+        } else if is_confirmed {
+            let since_ms = *state.contradicted_ms.get_or_insert(at_ms);
+            // When all clocks are corrected, the first one is contradicted for a moment.
+            if at_ms - since_ms >= CONFIRMATION_MS {
+                self.outvoted.store(own, Ordering::Relaxed);
+            }
+        }
     }
 
     /// The latest expiry whose value may be stripped; `None` without recent samples from a majority of `members`.
@@ -202,6 +244,10 @@ impl Clock {
     }
 }
 
+fn is_near(one_ms: i64, other_ms: i64) -> bool {
+    one_ms.abs_diff(other_ms) <= APART_MS_MAX
+}
+
 fn millis(at: BootTime) -> i64 {
     (at.nanos() / 1_000_000) as i64
 }
@@ -249,6 +295,19 @@ mod tests {
         assert_eq!(right_ms(NOON + 903, 1000), NOON + 903);
         clocks.tell(&member(3), quick(NOON + 1000), NOON + 1000, at(1000));
         assert_eq!(clocks.own_trouble(), None);
+    }
+
+    #[test]
+    fn an_isolated_node_keeps_the_majority_time_only_for_a_clock_that_was_outvoted() {
+        for (offset_ms, expected) in [(0, None), (HOUR, Some(NOON + 60_000))] {
+            let clocks = Clocks::default();
+            for (node, ms) in [(2, 0), (3, 0), (2, 4000)] {
+                clocks.tell(&member(node), quick(NOON + ms), NOON + ms + offset_ms, at(ms));
+            }
+            assert_eq!(clocks.majority_ms(NOON - HOUR, at(5000)), Some(NOON + 5000));
+            assert_eq!(clocks.majority_ms(NOON + 60_000 + offset_ms, at(60_000)), expected);
+            assert_eq!(clocks.majority_ms(NOON - HOUR, at(60_000)), None, "all clocks may have been set");
+        }
     }
 
     #[test]

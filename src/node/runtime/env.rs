@@ -23,7 +23,7 @@ use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng, TryRngCore};
 
 use crate::runtime::clocks::Clocks;
-use crate::runtime::hybrid::HybridClock;
+use crate::runtime::hybrid::{ClockReading, HybridClock};
 use crate::runtime::tasks;
 use crate::runtime::watchdog::Watchdog;
 use crate::runtime::workers::Workers;
@@ -270,14 +270,12 @@ impl Env {
     /// Records a peer's time sample.
     pub(crate) fn tell_clock(&self, by: &Member, told: Told) {
         self.clocks.tell(by, told, self.own_wall_ms(), self.boot_time());
-        let (right_us, since_boot) = self.right_us();
-        self.hybrid.hear(told.wall_ms * 1000, right_us, since_boot);
+        self.hybrid.hear(by.store, told, self.read_clocks());
     }
 
-    /// A hybrid logical clock timestamp for a new version.
+    /// A hybrid logical clock timestamp for a new version. It falls when clocks are corrected.
     pub fn timestamp(&self) -> Timestamp {
-        let (right_us, since_boot) = self.right_us();
-        self.hybrid.now(right_us, since_boot)
+        self.hybrid.now(self.read_clocks())
     }
 
     /// Uncorrected Unix time in milliseconds.
@@ -285,11 +283,11 @@ impl Env {
         self.own_wall_us() / 1000
     }
 
-    /// Like [`Env::wall_ms`], in microseconds, and the time since boot.
-    fn right_us(&self) -> (u64, Duration) {
-        let (own_us, since_boot) = (self.own_wall_us(), self.since_boot());
-        let right_ms = self.clocks.right_ms(own_us / 1000, || BootTime::after_boot(since_boot));
-        (right_ms * 1000 + own_us % 1000, since_boot)
+    fn read_clocks(&self) -> ClockReading {
+        let wall_us = self.own_wall_us();
+        let since_boot = self.since_boot();
+        let majority_ms = self.clocks.majority_ms(wall_us / 1000, BootTime::after_boot(since_boot));
+        ClockReading { wall_us, since_boot, majority_ms }
     }
 
     fn own_wall_us(&self) -> u64 {

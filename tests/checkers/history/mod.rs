@@ -333,6 +333,14 @@ pub struct Event {
     pub what: What,
 }
 
+/// From `at` on, the wall clock of `node` is this far ahead of the true time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClockOffset {
+    pub at: Micros,
+    pub node: u32,
+    pub offset_us: i64,
+}
+
 #[derive(Clone, Default, Debug)]
 pub struct History {
     events: Vec<Event>,
@@ -341,8 +349,8 @@ pub struct History {
     lww_buckets: BTreeSet<Bytes>,
     /// The maximum difference between two nodes' clocks.
     pub clock_skew_max: Micros,
-    /// Whether monotonic clocks run up to [`transactions::CLOCK_DRIFT_MAX`] faster or slower than wall clocks.
-    pub has_clock_drift: bool,
+    /// Each node's wall clock at the start and after each step, in order of time. Empty if all clocks are right.
+    pub clock_offsets: Vec<ClockOffset>,
     /// The minimum time for which tombstones are kept.
     pub grace: Micros,
     /// Whether the history has only client events and no store traces, as with real processes.

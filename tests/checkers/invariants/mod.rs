@@ -33,7 +33,7 @@
 //! | [`woken_waiters`] | docs/reference/collections.md | in a healthy cluster, a blocking pop waits at most one second while its key has an element | LoseWakeUp |
 //! | [`gapless_messages`] | docs/reference/pubsub.md | a subscriber receives every message of a transactional bucket once and in order, or is disconnected | IgnoreMessageGap |
 //! | [`ordered_messages`] | docs/reference/pubsub.md | a subscriber receives each publisher's messages in order and at most once, and all of them in a healthy cluster | |
-//! | [`newest_survives`] | P1, P8 | in an `lww` bucket, or without contexts, at most one value remains and no acknowledged write is surely newer | StayOvertaken, KeepOldCommands |
+//! | [`newest_survives`] | P1, P8 | in an `lww` bucket, or without contexts, at most one value remains and no acknowledged write is surely newer | StayOvertaken, KeepOldCommands, KeepClockOffset |
 //! | [`stale_leases`] | P6 | no store relies on its lease after the coordination service has ended its session | LeaseFromReply |
 //! | [`forgetful_stores`] | P1, P6 | a rolled-back store never relies on its lease, and is detected and replaced | |
 //! | [`reaped`] | P2 | no key is reaped within the grace period of an acknowledged write; with a short grace period, no tombstone remains at the end | ReapBeforeGrace |

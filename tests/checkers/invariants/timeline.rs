@@ -7,6 +7,7 @@ use kv_core::key::Key;
 use kv_core::ring::Ring;
 
 use super::causality::Causality;
+use super::newest_survives;
 use crate::history::{Call, ClientId, Event, Fault, History, OperationId, Outcome, Quorums, What, WriteId};
 
 /// An index into the history's events. Smaller means earlier.
@@ -200,6 +201,21 @@ impl<'h> Timeline<'h> {
     pub fn accounts_for(&self, read: &Operation, write: WriteId) -> bool {
         read.read().is_some_and(|(_, values)| values.contains(&write))
             || self.causality.may_cover(read.id).contains(&write)
+            || self.may_have_lost_by_clocks(read, write)
+    }
+
+    /// Whether a plain write that the read covers may have outranked `write`, or a plain write that replaced it.
+    fn may_have_lost_by_clocks(&self, read: &Operation, write: WriteId) -> bool {
+        let Some(lost) = self.write(write) else { return false };
+        let winners = Vec::from_iter(self.causality.may_cover(read.id).iter().filter_map(|write| self.write(*write)));
+        let read_end = read.places().last().unwrap_or(Place::MAX);
+        let may_replace = |loser: &&Operation| {
+            loser.possible()
+                && loser.invoked < read_end
+                && loser.acknowledged().is_none_or(|answered| lost.invoked < answered)
+        };
+        let mut losers = self.writes(read.key).map(|(_, loser)| loser).filter(may_replace);
+        losers.any(|loser| winners.iter().any(|winner| newest_survives::may_outrank(self, winner, loser)))
     }
 
     pub fn durable(&self, write: WriteId) -> &[Trace] {

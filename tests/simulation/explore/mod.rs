@@ -129,7 +129,7 @@ const ONCE_FAILED: &[u64] = &[
     1799153176435, // The only voter returned to a snapshot from before the change of voters, and status named no step.
     30046,         // A zone missed its own updates, because a primary that could not reach it ordered them.
     1799157801643, // The harness counted a forgotten store that had returned from a snapshot as a healthy node.
-    1799392103172, // The checker ignored the clock drift between two plain writes with disjoint sloppy quorums.
+    1799392103172, // A fast monotonic clock took a hybrid clock ahead of the wall clocks, so an older write won.
 ];
 
 /// These failed with `KV_SIM_RESHARD`, and always reshard.

@@ -1,9 +1,15 @@
 //! The kinds of faults.
 
+use std::time::Duration;
+
 use super::{Impairment, NetworkFault};
 
 /// The offset of a clock after [`Kind::ClockJump`], longer than any TTL.
 pub const CLOCK_JUMP_MS: i64 = 30_000;
+/// The largest step of [`Kind::StepClocks`], in either direction.
+pub const CLOCK_STEP_MS_MAX: i64 = 3000;
+/// The least time between two such faults, so that a run has writes for which the steps are no excuse.
+pub const CLOCK_STEP_PAUSE: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
@@ -50,6 +56,8 @@ pub enum Kind {
     SetClock,
     /// The first node's clock jumps far ahead.
     ClockJump,
+    /// The wall clocks of one node, a majority or all step forward or back, and are corrected later.
+    StepClocks,
     /// The link between the Raft leader and another node becomes slow, then fails.
     LateLeader,
     /// The Raft voters are partitioned from each other, or a majority of them is down.

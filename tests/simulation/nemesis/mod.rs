@@ -23,7 +23,7 @@ use crate::hosts::{Pair, pairs, repair};
 use crate::operator::Desk;
 use crate::shrink::Part;
 pub use impairment::Impairment;
-pub use kind::{CLOCK_JUMP_MS, Kind, LeaderFault};
+pub use kind::{CLOCK_JUMP_MS, CLOCK_STEP_MS_MAX, Kind, LeaderFault};
 pub use network::{Directions, NetworkFault};
 
 /// The shortest pause between two faults.
@@ -90,6 +90,8 @@ enum Ending {
     /// Stops a node, and restores the latency of its links to these hosts.
     PowerLoss(usize, Vec<String>),
     Majority(Box<Ending>),
+    /// Steps the wall clocks of these nodes by this many milliseconds.
+    StepClocks(Vec<usize>, i64),
     Resume(usize),
     HealthyDisk(usize),
     /// Restarts the node, because a replica whose disk has failed accepts no writes until then.
@@ -113,6 +115,7 @@ pub struct Nemesis {
     remembered: Option<usize>,
     jitter: Option<Jitter>,
     starved: Option<usize>,
+    next_clock_step: Duration,
     /// The index of the transactional bucket's latest known leader.
     pub bucket_leader: Option<usize>,
 }
@@ -137,6 +140,7 @@ impl Nemesis {
             remembered: None,
             jitter,
             starved: None,
+            next_clock_step: Duration::ZERO,
             bucket_leader: None,
         }
     }
@@ -309,6 +313,11 @@ impl Nemesis {
                 return Some(Ending::Repair(later));
             }
             Ending::Release(held) => held.iter().for_each(|(a, b)| sim.release(a.as_str(), b.as_str())),
+            Ending::StepClocks(nodes, step_ms) => {
+                for node in nodes {
+                    cluster.nodes[node].machine.step_clock(sim, step_ms);
+                }
+            }
             Ending::Resume(node) => {
                 self.starved = None;
                 cluster.nodes[node].machine.set_paused(false);

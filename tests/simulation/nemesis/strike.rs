@@ -7,7 +7,7 @@ use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::destruction::Snapshots;
-use super::kind::CLOCK_JUMP_MS;
+use super::kind::{CLOCK_JUMP_MS, CLOCK_STEP_MS_MAX, CLOCK_STEP_PAUSE};
 use super::{Ending, Kind, LATE_MAX, LATENCY_MAX, LeaderFault, Nemesis, VOTERS};
 use crate::cluster::SimCluster;
 use crate::hosts::{cut, pairs};
@@ -135,12 +135,24 @@ impl Nemesis {
             }
             Kind::SetClock => {
                 let (node, most) = (self.running(cluster)?, cluster.plan.skew_max_ms);
-                cluster.nodes[node].machine.set_clock(self.rng.random_range(-most..=most));
+                cluster.nodes[node].machine.set_clock(sim, self.rng.random_range(-most..=most));
                 None
             }
             Kind::ClockJump => {
-                cluster.nodes[0].machine.set_clock(CLOCK_JUMP_MS);
+                cluster.nodes[0].machine.set_clock(sim, CLOCK_JUMP_MS);
                 None
+            }
+            Kind::StepClocks if sim.elapsed() < self.next_clock_step => None,
+            Kind::StepClocks => {
+                self.next_clock_step = sim.elapsed() + CLOCK_STEP_PAUSE;
+                let mut nodes = Vec::from_iter(0..cluster.nodes.len());
+                nodes.shuffle(&mut self.rng);
+                nodes.truncate(*[1, nodes.len() / 2 + 1, nodes.len()].choose(&mut self.rng)?);
+                let step_ms = self.rng.random_range(-CLOCK_STEP_MS_MAX..=CLOCK_STEP_MS_MAX);
+                for node in &nodes {
+                    cluster.nodes[*node].machine.step_clock(sim, step_ms);
+                }
+                Some(Ending::StepClocks(nodes, -step_ms))
             }
             Kind::LateLeader => {
                 let leader = cluster.leader()?;

@@ -48,6 +48,20 @@ impl Plan {
         plan
     }
 
+    /// Clocks that step leave keys and ballots ahead of them. Even seeds have default quorums and no other fault, so
+    /// every operation must succeed. Odd seeds have strict requests under the faults of [`Plan::redis_strict`].
+    pub fn redis_with_stepping_clocks(seed: u64) -> Plan {
+        if seed.is_multiple_of(2) {
+            let mut plan = Plan::redis_healthy(seed / 2);
+            plan.temper.faults = vec![Kind::StepClocks];
+            return Plan { seed, ..plan };
+        }
+        let mut plan = Plan::redis_strict(seed / 2);
+        plan.temper.faults.retain(|kind| *kind != Kind::SetClock);
+        plan.temper.faults.extend(vec![Kind::StepClocks; plan.temper.faults.len()]);
+        Plan { seed, ..plan }
+    }
+
     /// A scripted schedule without other faults. Leases outlast its partitions.
     pub fn redis_scenario(seed: u64, scenario: Scenario, success_percent_min: usize) -> Plan {
         let mut plan = Plan::of(seed);

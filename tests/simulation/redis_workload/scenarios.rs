@@ -161,7 +161,7 @@ pub fn inject(action: Action, sim: &mut turmoil::Sim, cluster: &mut SimCluster) 
         Heal(one, other) => sim.repair(host(one), host(other)),
         Latency(one, other, ms) => sim.set_link_latency(host(one), host(other), Duration::from_millis(ms)),
         SlowDisk(primary) => cluster.nodes[index[primary]].machine.slow_disk(100),
-        SetClock(primary, ms) => cluster.nodes[index[primary]].machine.set_clock(ms),
+        SetClock(primary, ms) => cluster.nodes[index[primary]].machine.set_clock(sim, ms),
         Reboot(primary) => {
             cluster.stop(sim, index[primary], Fault::Crash, &mut StdRng::seed_from_u64(0));
             cluster.restart(sim, index[primary]);

@@ -164,13 +164,14 @@ impl Operations {
         let (id, mut write) = (self.table.next_id(), WriteOp::new(machine, &job));
         match content {
             Content::New(new) => {
-                // The replica takes the timestamp as a lower bound, so only the time can keep it within the sender's
-                // limit.
+                // Local quorums do not order a command after an unknown outcome, and have no claim to fall back on.
+                let until = job.constraints.until.filter(|_| header.scope != Scope::Zone);
+                // The sender's next command waits only until the limit has passed, so the write expires then.
                 let limit = job.constraints.until.map(|until| now() + self.cluster.time_until(until));
                 let limit = limit.filter(|limit| *limit < header.deadline);
                 write.await_mint(job, &new, limit.is_some());
                 let (key, epoch, expires) = (header.key.clone(), header.route.since, limit.unwrap_or(header.deadline));
-                let mint = OwnQuestion::Mint { id, epoch, key, write: new, hint, expires };
+                let mint = OwnQuestion::Mint { id, epoch, key, write: new, hint, expires, until };
                 self.stores.ask_own(header.route.partition, mint);
                 self.table.insert(id, box_in_place!(Operation { header, kind: OperationKind::Write(write) }));
             }
@@ -473,7 +474,8 @@ impl Operations {
         }
         let (job, timestamp_max) = match kind {
             OperationKind::Forward(forward) => (Some(forward.job()), forward.until()),
-            OperationKind::Queued(queued) => (Some(&*queued.job), queued.ballot),
+            OperationKind::Queued(queued) => (Some(&*queued.job), queued.timestamp_max),
+            OperationKind::Write(write) => (None, write.timestamp()),
             _ => (None, 0),
         };
         if let Some(after) = job.filter(|job| job.source == Source::Command).and_then(|job| job.constraints.after)

@@ -27,6 +27,12 @@ impl Coordinator {
             }
             OwnAnswer::Opened { id, object, dot } => self.sequencer.on_opened(&mut self.ops, id, object, dot),
             OwnAnswer::Refused { id, failure } => self.ops.finish(id, Err(failure)),
+            OwnAnswer::BeyondLimit { id, needed } => {
+                if let Some(Operation { header, kind: OperationKind::Write(write) }) = self.ops.table.get(id) {
+                    let recovery = write.on_beyond_limit(header, &self.ops.cluster, needed);
+                    self.recover_write(id, recovery);
+                }
+            }
             OwnAnswer::Hints { .. } => {}
         }
     }
@@ -157,7 +163,7 @@ impl Coordinator {
                 self.ops.apply_write(id, actions);
             }
             Recovery::RetryRound => self.sequencer.on_conflict(&mut self.ops, id),
-            Recovery::ReturnToSender => self.ops.return_to_sender(id, self.ops.cluster.env().timestamp()),
+            Recovery::ReturnToSender(needed) => self.ops.return_to_sender(id, needed),
             Recovery::Fail(failure) => self.ops.finish(id, Err(failure)),
         }
     }

@@ -245,8 +245,8 @@ pub struct Queued {
     pub needs: Requirements,
     /// Whether a write that contains its effect has been started.
     pub is_written: bool,
-    /// The ballot of that write, or zero.
-    pub ballot: Timestamp,
+    /// An upper bound on the ballot or the clock reading of that write, or zero.
+    pub timestamp_max: Timestamp,
 }
 
 impl Queued {

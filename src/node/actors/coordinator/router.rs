@@ -102,7 +102,7 @@ impl<'a> Router<'a> {
         if job.constraints.hold.is_some() {
             self.queues.wake(&key);
         }
-        let queued = Queued { job, needs, is_written: false, ballot: 0 };
+        let queued = Queued { job, needs, is_written: false, timestamp_max: 0 };
         let id = self.ops.table.add(header, OperationKind::Queued(queued));
         self.queues.push(key, id);
         id

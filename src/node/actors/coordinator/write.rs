@@ -17,7 +17,7 @@ use kv_core::path::{MintRecovery, MintRefusal, OnConflict, Scope, Source, WriteM
 use kv_core::quorum::write::{Live, WriteAction, WriteMachine};
 use kv_core::request::{Answer, Failure, Kind, Operation};
 use kv_core::ring::Route;
-use kv_core::version::mint::Write;
+use kv_core::version::mint::{Time, Write};
 use kv_core::version::{Context, Object, Payload, Timestamp};
 use kv_wire::message::{ReplicaError, ToReplica};
 
@@ -128,8 +128,8 @@ pub enum Recovery {
     Continue { actions: Vec<WriteAction>, resend_at: Option<Moment> },
     /// It lost to another write and can never take effect, so its round may run again.
     RetryRound,
-    /// It could not be minted within its sender's time limit.
-    ReturnToSender,
+    /// It could not be minted within its sender's limit, and needs at least this timestamp.
+    ReturnToSender(Timestamp),
     /// The local replica could not mint it, so the caller may safely try another node.
     Fail(Failure),
 }
@@ -141,8 +141,12 @@ pub struct WriteOp {
     /// The request, kept until it is minted in case it has to restart.
     job: Option<Box<Job>>,
     minted: Option<Minted>,
-    /// The sender's limit on the timestamp, if that ends before the deadline.
+    /// The clock reading that the write is minted with, or zero.
+    timestamp: Timestamp,
+    /// The sender's limit on the timestamp.
     until: Option<Timestamp>,
+    /// Whether the clock passes that limit before the deadline.
+    has_time_limit: bool,
     /// A replica that had a version which the write does not cover.
     conflict_at: Option<StoreId>,
     on_conflict: OnConflict,
@@ -177,7 +181,9 @@ impl WriteOp {
             mode: job.mode,
             job: None,
             minted: None,
+            timestamp: 0,
             until: None,
+            has_time_limit: false,
             conflict_at: None,
             on_conflict: OnConflict::Succeed,
             resend: Resend::Unused,
@@ -189,9 +195,17 @@ impl WriteOp {
 
     /// Keeps `job` while the local replica mints its `write`.
     pub fn await_mint(&mut self, job: Box<Job>, write: &Write, has_time_limit: bool) {
-        self.until = job.constraints.until.filter(|_| has_time_limit);
+        self.until = job.constraints.until;
+        self.has_time_limit = has_time_limit;
+        if let Time::Now(timestamp) = write.time {
+            self.timestamp = timestamp;
+        }
         self.on_conflict = OnConflict::choose(&self.mode, write, &job.request.options);
         self.job = Some(job);
+    }
+
+    pub fn timestamp(&self) -> Timestamp {
+        self.timestamp
     }
 
     pub fn is_minted(&self) -> bool {
@@ -294,9 +308,9 @@ impl WriteOp {
                 ReplicaError::Overloaded(_) => MintRefusal::Overloaded,
                 _ => MintRefusal::Other,
             };
-            return match MintRecovery::choose(self.source, &self.mode, self.until.is_some(), refusal) {
+            return match MintRecovery::choose(self.source, &self.mode, self.has_time_limit, refusal) {
                 MintRecovery::RetryRound => Recovery::RetryRound,
-                MintRecovery::ReturnToSender => Recovery::ReturnToSender,
+                MintRecovery::ReturnToSender => Recovery::ReturnToSender(cluster.env().timestamp()),
                 MintRecovery::Fail => Recovery::Fail(cluster.refusal(by, error)),
             };
         }
@@ -305,6 +319,15 @@ impl WriteOp {
         let is_link_failure = *error == ReplicaError::Unreachable;
         let resend_at = if is_link_failure { self.postpone_failure(&mut actions, header.deadline) } else { None };
         Recovery::Continue { actions, resend_at }
+    }
+
+    /// The local replica could mint the write only above `needed`, which its sender forbids.
+    pub fn on_beyond_limit(&mut self, header: &Header, cluster: &ClusterView, needed: Timestamp) -> Recovery {
+        self.has_time_limit = true;
+        match self.on_failed(header, cluster, cluster.store(), &ReplicaError::Late) {
+            Recovery::ReturnToSender(now) => Recovery::ReturnToSender(now.max(needed)),
+            recovery => recovery,
+        }
     }
 
     /// Removes a failure from `actions` if there is time to resend the write once, and returns when to do so.

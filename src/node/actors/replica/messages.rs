@@ -13,7 +13,7 @@ use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::request::Failure;
 use kv_core::version::mint::Write;
-use kv_core::version::{Clock, Dot};
+use kv_core::version::{Clock, Dot, Timestamp};
 use kv_wire::message::{ToCoordinator, ToReplica};
 
 use crate::peers::stores::Origin;
@@ -66,6 +66,8 @@ pub enum OwnQuestion {
         /// The primary for which this store is a fallback.
         hint: Option<StoreId>,
         expires: Moment,
+        /// The highest timestamp that the replica may choose. Beyond it, the reply is [`OwnAnswer::BeyondLimit`].
+        until: Option<Timestamp>,
     },
     /// Reads the newest object, durable or not, to compute a write from. The reply is [`OwnAnswer::Opened`].
     #[doc(hidden)]
@@ -116,6 +118,8 @@ pub enum OwnAnswer {
     Opened { id: u64, object: Option<Bytes>, dot: Dot },
     /// The write exceeds a limit and was not stored.
     Refused { id: u64, failure: Failure },
+    /// The write was not stored, because it needs a timestamp above `needed`.
+    BeyondLimit { id: u64, needed: Timestamp },
     Hints {
         id: u64,
         hints: Vec<HeldHint>,

@@ -10,7 +10,7 @@ use kv_core::mutant;
 use kv_core::path::{RoundPath, Scope};
 use kv_core::quorum::claim::{ClaimMachine, ClaimOutcome};
 use kv_core::request::{Answer, Failure, KeyState};
-use kv_core::version::{Timestamp, next_edit};
+use kv_core::version::{Timestamp, from_wall_us, next_edit};
 use kv_wire::peer::PageRequest;
 
 use super::base::{Base, Confirmation};
@@ -34,6 +34,8 @@ use crate::runtime::env::{Moment, now};
 /// The retry pause grows by this per attempt and per position in the preference list, so rivals do not retry in step.
 const BACKOFF_STEP: Duration = Duration::from_millis(2);
 const BACKOFF_STEPS_MAX: u32 = 8;
+/// A write without a claim reads the clock within this time of its launch.
+const LAUNCH_US_MAX: u64 = 10_000;
 
 pub struct Sequencer {
     pub(super) queues: Queues,
@@ -294,11 +296,14 @@ impl Sequencer {
         job.locality = locality_of(round.scope());
         let was_pinned = round.take_pin();
         let pinned = was_pinned.then(|| (round.route().partition, round.key().clone()));
+        // The clock may have fallen by the time that an unknown outcome is recorded.
+        let timestamp_max =
+            round.ballot().unwrap_or_else(|| ops.cluster.env().timestamp() + from_wall_us(LAUNCH_US_MAX));
         // From now on, a change that times out has an unknown outcome.
         for (id, is_change) in round.changes() {
             if let Some(Operation { kind: OperationKind::Queued(queued), .. }) = ops.table.get(id) {
                 queued.is_written = is_change;
-                queued.ballot = round.ballot().unwrap_or(0);
+                queued.timestamp_max = timestamp_max;
             }
         }
         let key = round.key().clone();

@@ -257,7 +257,9 @@ impl Replica {
     ) -> Outcome {
         let Header { id, partition, .. } = header;
         match request {
-            OwnQuestion::Mint { key, write, hint, .. } => return self.mint(turn, header, &key, *write, hint),
+            OwnQuestion::Mint { key, write, hint, until, .. } => {
+                return self.mint(turn, header, &key, *write, hint, until);
+            }
             OwnQuestion::Drop { key, clock, .. } => return self.drop_copy(turn, header, &key, clock),
             OwnQuestion::Open { key, .. } => {
                 let slot = self.records.load(partition, &key)?;

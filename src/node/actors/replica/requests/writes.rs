@@ -5,7 +5,7 @@ use kv_core::collection::merge::delta::Delta;
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::version::mint::{Doubt, Minted, Time, Write};
-use kv_core::version::{Merged, Object, Payload, Record};
+use kv_core::version::{Merged, Object, Payload, Record, Timestamp};
 use kv_core::{collection, mutant};
 use kv_wire::message::ReplicaError;
 
@@ -30,6 +30,7 @@ impl Replica {
         key: &Key,
         mut write: Write,
         hint: Option<StoreId>,
+        until: Option<Timestamp>,
     ) -> Outcome {
         let Header { id, partition, expires } = header;
         self.admit_mint(turn, expires)?;
@@ -39,6 +40,15 @@ impl Replica {
         let mut record = self.records.decode_newest(cache_index)?;
         let met = write.context.as_ref().is_some_and(|seen| record.object.has_more_than(seen));
         self.order_among_claims(cache_index, &record, &mut write)?;
+        // The sender's next command may be stored here already, above the limit. The write's expiry does not rule that
+        // out, because this node's clock may be behind the sender's or have fallen.
+        if let (Time::Now(time), Some(until)) = (write.time, until) {
+            let needed = time.max(record.object.context.time);
+            if needed > until {
+                turn.own.push(OwnAnswer::BeyondLimit { id, needed });
+                return Ok(Reply::None);
+            }
+        }
         let is_stamped = matches!(write.time, Time::Stamped(..));
         if let Some(seen) = &write.context
             && !is_stamped
