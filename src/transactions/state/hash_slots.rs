@@ -1,8 +1,8 @@
 //! Keeps a transaction within its shard, and within one hash slot.
 //!
 //! The rule is about slots so that it does not depend on the number of shards. A bucket with one shard only counts the
-//! transactions that break it. The count is in the header, so the check before a resharding sees it on every replica and
-//! after every restart.
+//! transactions that break it. The count is in the header, so the check before a resharding sees it on every replica
+//! and after every restart.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
