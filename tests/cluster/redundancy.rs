@@ -1,10 +1,13 @@
 //! A growing cluster gets three voters, and reports name the nodes that a service cannot do without.
 
-use kv_test_support::cli::{assert_reports, cli, cli_json};
+use std::time::Duration;
+
+use kv_test_support::cli::{Cli, assert_reports, cli, cli_json};
 use kv_test_support::files;
 use kv_test_support::inspection::{cluster, roles};
 use kv_test_support::moving::is_known;
 use kv_test_support::nodes::Nodes;
+use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::{until, until_ok};
 use serde_json::json;
 
@@ -78,4 +81,25 @@ async fn status_names_the_single_points_of_failure_of_each_service() {
         { "service": "quorums", "buckets": ["default", "ledger"], "nodes": [1, 2] },
     ]);
     until_reported(&nodes, expected).await;
+}
+
+#[tokio::test]
+async fn the_only_voter_stays_until_its_successor_votes() {
+    // The leader changes one voter at each heartbeat, so the handover takes over a second.
+    let coordination = "heartbeat_ms = 1500\nelection_timeout_ms = 4500\nsession_timeout_ms = 9000\n".into();
+    let mut nodes = Cluster::start_with(Setup { nodes: 2, partitions: 4, coordination, ..Setup::default() }).await;
+    for command in [&["replication", "1"][..], &["leave", "1"], &["commit", "--yes", "--force"]] {
+        Cli::of(&nodes).prints(&[&["cluster"], command].concat());
+    }
+    nodes.until_logged(1, "has left").await;
+    nodes.pause(2);
+    nodes.until_logged(1, "still a voter").await;
+    // No event shows that a node has not exited. This outlasts every timeout of the coordination service.
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(nodes.ended().is_none());
+
+    nodes.resume(2);
+    assert!(nodes.wait_for_end(1).await.success());
+    let client = nodes.patient_client().await;
+    until_ok("the metadata can change", async || client.set_bucket("other", [("conflict", "lww")]).await).await;
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use futures_util::future::BoxFuture;
 use kv_config::Config;
+use kv_coordination::api::Service;
 use kv_coordination::nookeeper::Nookeeper;
 use kv_coordination::registry::{self, Cordons, Joiner, RateLimits, Verdict, View};
 use kv_coordination::status::SharedStatus;
@@ -34,8 +35,8 @@ use crate::start::{StartError, Stop};
 const ALARM_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a starting node waits for the current users before it enforces the last known ones.
 const USERS_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a voter that has left the ring waits for its successor.
-const DEMOTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a voter that has left the ring reads who should succeed it. It is also the timeout of that read.
+const ROSTER_INTERVAL: Duration = Duration::from_secs(5);
 const DEMOTION_POLL: Duration = Duration::from_millis(50);
 
 pub struct ClusterConnection {
@@ -299,21 +300,42 @@ impl Listener for ViewListeners {
         let Some(nookeeper) = self.nookeeper.clone().filter(|_| matches!(verdict, Verdict::Left { .. })) else {
             return end_with(&end, ending);
         };
-        // If a majority of the voters left together and stopped at once, their successors could never be promoted.
         tasks::spawn(async move {
-            let demoted = async {
-                while let status = nookeeper.status()
-                    && (status.changing || status.voters.contains_key(&status.own))
-                {
-                    sleep(DEMOTION_POLL).await;
-                }
-            };
-            if timeout(DEMOTION_TIMEOUT, demoted).await.is_err() {
-                log::warn!(
-                    "this node has left but is still a voter; restart it if the coordination service loses its majority"
-                );
+            tokio::select! {
+                biased;
+                () = end.closed() => {}
+                () = hand_over_vote(&nookeeper) => end_with(&end, ending),
             }
-            end_with(&end, ending);
         });
     }
+}
+
+/// Returns once this node, which has left the ring, no longer votes. There is no time limit: the other voters may be
+/// too few to promote a successor without it.
+async fn hand_over_vote(nookeeper: &Nookeeper) {
+    let demoted = async || {
+        while let status = nookeeper.status()
+            && (status.changing || status.voters.contains_key(&status.own))
+        {
+            sleep(DEMOTION_POLL).await;
+        }
+    };
+    let mut has_warned = false;
+    while timeout(ROSTER_INTERVAL, demoted()).await.is_err() {
+        if !has_warned {
+            log::warn!("this node has left but is still a voter; keep it running until its successor votes");
+            has_warned = true;
+        }
+        // The watcher has stopped. As the leader, this node must still learn of a successor's new store or address.
+        if let Ok(Err(error)) = timeout(ROSTER_INTERVAL, refresh_roster(nookeeper)).await {
+            log::debug!("cannot read the voters, will retry: {error}");
+        }
+    }
+}
+
+async fn refresh_roster(nookeeper: &Nookeeper) -> Result<(), registry::Error> {
+    let session = nookeeper.open(ROSTER_INTERVAL).await?;
+    session.sync().await?;
+    nookeeper.set_roster(registry::read(&*session).await?.roster());
+    Ok(session.close().await?)
 }

@@ -190,6 +190,13 @@ fn end(view: &View, change: &ChangeRecord, now_ms: u64) -> Option<Next> {
     }
     let change = ChangeRecord { ended_ms: Some(now_ms), ..change.clone() };
     let cluster = ClusterRecord { replication, ..voting_without(view, &gone) };
+    // The last voter stays a member until a successor is up. Nothing would choose one afterwards.
+    let has_voter = |ring: &RingRecord, voters: &[NodeId]| {
+        ring.members.iter().any(|member| member.is_present() && voters.contains(&member.node))
+    };
+    if has_voter(&view.ring, &view.cluster.voters) && !has_voter(&ring, &cluster.voters) {
+        return None;
+    }
     let cluster = (cluster != view.cluster).then(|| cluster.into());
     Some(Next::End { ring, change: change.into(), stores, cluster })
 }
