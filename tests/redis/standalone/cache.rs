@@ -30,14 +30,58 @@ async fn groups(redis: &mut Redis) -> usize {
     redis.ask("INFO transactions").await.matches("leader=").count()
 }
 
+/// `maxmemory`, its policy and `notify-keyspace-events`.
+async fn parameters(redis: &mut Redis) -> String {
+    redis.last_reply("CONFIG GET maxmemory* notify*").await
+}
+
+fn described(limit: u64, policy: &str, events: &str) -> String {
+    format!("[maxmemory, {limit}, maxmemory-policy, {policy}, notify-keyspace-events, {events}]")
+}
+
 #[tokio::test]
-async fn a_changed_policy_leaves_a_raised_limit() {
+async fn a_restart_undoes_config_set() {
+    const EXPERIMENT: &str = "CONFIG SET maxmemory 10kb maxmemory-policy allkeys-lru notify-keyspace-events gK";
+    let directives = "--maxmemory 1000000 --maxmemory-policy volatile-lru --notify-keyspace-events Ex";
+    for (options, expected) in
+        [("", described(0, "noeviction", "")), (directives, described(1_000_000, "volatile-lru", "xE"))]
+    {
+        let mut server = Server::new();
+        server.start(options).await.expect(&format!("SELECT 1; SET a 1; {EXPERIMENT}"), "OK").await;
+        let mut redis = server.start(options).await;
+        for database in 0..3 {
+            redis.expect(&format!("SELECT {database}"), "OK").await;
+            assert_eq!(parameters(&mut redis).await, expected);
+        }
+        fill(&mut redis, "kept", 50, "").await;
+        redis.expect("DBSIZE", "50").await;
+    }
+}
+
+#[tokio::test]
+async fn a_changed_policy_never_applies_to_the_limit_of_config_set() {
     let mut server = Server::new();
-    let mut redis = server.start("--maxmemory 10kb --maxmemory-policy allkeys-lru").await;
-    redis.expect("CONFIG SET maxmemory 1mb", "OK").await;
-    let mut redis = server.start("--maxmemory 10kb --maxmemory-policy volatile-lru").await;
-    redis.expect("CONFIG GET maxmemory-policy", "[maxmemory-policy, volatile-lru]").await;
-    assert_eq!(info_number(&mut redis, "maxmemory").await, 1 << 20);
+    let mut redis = server.start("--maxmemory 1mb").await;
+    fill(&mut redis, "kept", 50, "").await;
+    redis.expect("CONFIG SET maxmemory 10kb", "OK").await;
+    let mut redis = server.start("--maxmemory 1mb --maxmemory-policy allkeys-lru").await;
+    assert_eq!(parameters(&mut redis).await, described(1 << 20, "allkeys-lru", ""));
+    redis.expect("SET a 1; DBSIZE", "51").await;
+}
+
+#[tokio::test]
+async fn in_a_cluster_one_restart_ends_evictions_and_all_undo_the_rest() {
+    let (mut servers, restarts) = grow("--maxmemory 1000000", "").await;
+    let experiment = "CONFIG SET maxmemory 2000000 maxmemory-policy allkeys-lru notify-keyspace-events Ex";
+    Redis::connect(&servers[0].address).await.expect(experiment, "OK").await;
+    let partly = described(2_000_000, "noeviction", "xE");
+    for (index, expected) in [(1, &partly), (1, &partly), (2, &partly), (0, &described(1_000_000, "noeviction", ""))] {
+        let mut redis = servers[index].start(&restarts[index]).await;
+        let report =
+            if *expected == partly { "keeps notify-keyspace-events" } else { "has set notify-keyspace-events" };
+        until_true(report, async || servers[index].log().contains(report)).await;
+        until_true(expected, async || parameters(&mut redis).await == *expected).await;
+    }
 }
 
 #[tokio::test]
@@ -79,9 +123,7 @@ async fn the_oldest_keys_of_any_database_are_evicted() {
     .await;
     assert!(info_number(&mut redis, "used_memory").await > LIMIT / 2);
 
-    // A restart keeps what `CONFIG SET` has changed, unless the directive has changed too.
-    assert_eq!(info_number(&mut server.start(options).await, "maxmemory").await, LIMIT);
-    assert_contains(&server.log(), &["differ from the directives"]);
+    assert_eq!(info_number(&mut server.start(options).await, "maxmemory").await, 0);
     for _ in 0..2 {
         assert_eq!(info_number(&mut server.start("--maxmemory 1mb").await, "maxmemory").await, 1 << 20);
         assert_no_limit_warnings(&server);

@@ -1,12 +1,13 @@
 //! Applies the directives that KV stores with the databases.
 //!
-//! Only a changed directive is applied. A usual start therefore needs no other node, and keeps what an operator has set
-//! since.
+//! A changed directive is applied at once, so a usual start needs no other node. An unchanged one is applied if a
+//! [`restart`] has to undo a `CONFIG SET`.
 //!
 //! The databases either have one [`shared`] limit and are created on demand, or they are [`separate`], as in release
 //! 0.1.6. The cluster decides that, by whether it has `databases_on_demand`. The directory cannot, because that of a
 //! node which joins an older cluster is new.
 
+mod restart;
 mod separate;
 mod shared;
 
@@ -19,6 +20,7 @@ use kv_redis::Behavior;
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use tokio::time::sleep;
 
+pub use self::restart::undo_config_set;
 pub use self::shared::check_size;
 use super::Result;
 use super::directory::Directory;

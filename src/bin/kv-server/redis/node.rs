@@ -50,6 +50,8 @@ struct Server {
     must_reload: AtomicBool,
     /// Set once the store has worked, so that a later failure needs no rescue.
     is_store_usable: AtomicBool,
+    /// A node that restarts within the process keeps what `CONFIG SET` has changed.
+    is_configured: AtomicBool,
 }
 
 pub fn run(mut settings: Settings, mut dump: Dump, parts: Parts) -> ExitCode {
@@ -119,6 +121,7 @@ fn run_node(settings: Settings, dump: Dump, parts: &Arc<Parts>) -> Result<bool> 
         serving: watch::Sender::new(()),
         must_reload: AtomicBool::new(false),
         is_store_usable: AtomicBool::new(false),
+        is_configured: AtomicBool::new(false),
     });
     let open = |frontend: &Frontend, stop| server.clone().open(frontend, stop);
     let stop = &mut || Box::pin(server.until_stopped()) as _;
@@ -275,6 +278,9 @@ impl Server {
         let Parts { options, directory, .. } = &*self.parts;
         log::info!("to manage this node: kv-cli --node-dir {} status", quoted(directory.path.display().to_string()));
         databases::configure(options, directory, node, client).await?;
+        if !self.is_configured.swap(true, Ordering::SeqCst) {
+            databases::undo_config_set(options, directory, node, client).await?;
+        }
         // After a refused switch, the previous command must still start the server.
         if let Some(behavior) = options.requested_behavior {
             directory.record_behavior(behavior)?;

@@ -49,13 +49,8 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
         if keeps_limit || (is_first_start || is_switching) && has_limit_of(options, node) {
             return Ok(());
         }
-        // An unchanged directive must not undo a `CONFIG SET`.
-        let earlier = Vec::from_iter(applied.iter().filter(|_| !is_switching).flat_map(|record| record.split(' ')));
-        let mut changed = limit.to_vec();
-        if let [FOR_ALL, ref values @ ..] = earlier[..] {
-            changed.retain(|(_, value)| !values.contains(value));
-        }
-        set(&[DEFAULT_BUCKET.into()], &changed, node, client).await
+        // Both, because a new policy with the size of a `CONFIG SET` could evict what the directives protect.
+        set(&[DEFAULT_BUCKET.into()], &limit, node, client).await
     };
     apply_if_changed(directory, LIMIT, Some(format!("{FOR_ALL} {max_bytes} {policy}")), set_limit).await?;
     log_limits(options, node);
@@ -126,14 +121,7 @@ fn log_limits(options: &Options, node: &NodeHandle) {
     let view = node.ring.load();
     let max_bytes = view.buckets.databases().maxmemory.unwrap_or(0);
     let policy = view.buckets.databases().maxmemory_policy;
-    if !has_limit_of(options, node) {
-        log::warn!(
-            "the databases keep maxmemory {max_bytes} and {policy}, which differ from the directives. To undo that, \
-             send `CONFIG SET maxmemory {} maxmemory-policy {}`",
-            options.memory.max_bytes,
-            options.memory.policy
-        );
-    } else if max_bytes > 0 {
+    if max_bytes > 0 && has_limit_of(options, node) {
         log::info!("maxmemory limits the keys and values of all databases together, with {policy}");
     }
     for bucket in databases_in_use(node).into_iter().map(|database| bucket_of(node, database)) {
