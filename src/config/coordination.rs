@@ -27,6 +27,9 @@ pub struct CoordinationConfig {
     /// Whether to create the cluster if none exists. When false, a node that lost its disk cannot create a second
     /// cluster of the same name by mistake.
     pub bootstrap: bool,
+    /// Set by a program that has just chosen the node's address. A node that would create a cluster alone otherwise
+    /// first waits for members that expect it there. It has no key.
+    pub is_address_new: bool,
     /// Embedded only. [`ClusterConfig::voters`] applies the default if this is empty.
     pub voters: Vec<NodeId>,
     /// ZooKeeper's `host:port` addresses; required with ZooKeeper.
@@ -77,6 +80,7 @@ impl Default for CoordinationConfig {
         CoordinationConfig {
             kind: CoordinationKind::default(),
             bootstrap: false,
+            is_address_new: false,
             voters: Vec::new(),
             servers: Vec::new(),
             root: None,

@@ -178,6 +178,15 @@ pub trait Home: Send {
     /// The last known ring, unless it is missing or corrupt.
     fn load_ring(&self) -> Option<Vec<u8>>;
 
+    /// Durably records where the ZooKeeper of a node without a cluster file is.
+    fn save_zookeeper(&self, _content: &[u8]) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn load_zookeeper(&self) -> Option<Vec<u8>> {
+        None
+    }
+
     /// Shuts down cleanly. Drop all engine handles and close the coordination database first.
     fn close(self: Box<Self>) -> Result<(), StorageError>;
 }

@@ -31,6 +31,17 @@ pub enum Joined {
     NotYet { reason: String },
     /// The store may not join. The reason says what to change.
     Refused { reason: String },
+    /// The cluster keeps its metadata in ZooKeeper, where the store must register itself. Nothing was written. Since
+    /// protocol version 10.
+    UseZooKeeper(ZooKeeperAddress),
+}
+
+/// Where a cluster keeps its metadata.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ZooKeeperAddress {
+    /// The `host:port` of each server.
+    pub servers: Vec<String>,
+    pub root: String,
 }
 
 /// The identity assigned to a joining store.

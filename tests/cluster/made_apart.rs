@@ -1,11 +1,14 @@
-//! Two separately bootstrapped clusters with the same name never merge.
+//! Two separately bootstrapped clusters with the same name never merge, and a node that has lost its disk starts no
+//! second one.
 
 use kv::core::id::ClusterId;
 use kv::wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
 use kv_test_support::assertions::assert_contains;
+use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, roles, status};
+use kv_test_support::moving::is_known;
 use kv_test_support::native::greet;
-use kv_test_support::process::Cluster;
+use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::until;
 
 /// Two of three nodes lose their data and bootstrap a new cluster with the same name and addresses. The third node
@@ -75,4 +78,40 @@ async fn a_member_of_one_cannot_join_the_other() {
     };
     let (welcome, _) = greet(second.address(1), &Hello::new(Some("test".into()), Role::Keeper(keeper))).await;
     assert!(matches!(welcome, Welcome::Refused(Refusal::OtherCluster { .. })), "{welcome:?}");
+}
+
+#[tokio::test]
+async fn the_first_node_of_a_grown_cluster_rejoins_after_losing_its_disk() {
+    let mut nodes = Cluster::start_with(Setup { nodes: 1, partitions: 4, ..Setup::default() }).await;
+    for _ in 0..2 {
+        let id = nodes.add(1);
+        nodes.restart(id).await;
+        is_known(&nodes, id).await;
+    }
+    Cli::of(&nodes).prints(&["cluster", "grow", "--yes"]);
+    let client = nodes.patient_client().await;
+    until("all three vote", async || (roles(&cluster(&client, 2).await?).0 == [1, 2, 3]).then_some(())).await;
+    client.put("balance", "100").w(3).strict().await.unwrap();
+
+    nodes.kill(&[1]);
+    nodes.wipe(1);
+    nodes.run_on_new_disk(1);
+    nodes.until_logged(1, "belongs to node 1").await;
+    assert_eq!(nodes.log(1).matches("creating cluster").count(), 1, "only the first start creates one");
+    nodes.wait_until_ready().await;
+    let client = nodes.patient_client().await;
+    assert_eq!(cluster(&client, 1).await.unwrap().members.iter().filter(|member| member.up).count(), 3);
+    assert_eq!(client.get("balance").r(2).await.unwrap().siblings().collect::<Vec<_>>(), ["100"]);
+}
+
+#[tokio::test]
+async fn the_only_voter_creates_no_cluster_while_the_other_node_is_down() {
+    let mut nodes = Cluster::start_with(Setup { nodes: 2, partitions: 4, ..Setup::default() }).await;
+    nodes.kill(&[1, 2]);
+    nodes.wipe(1);
+    nodes.run(1);
+    nodes.until_logged(1, "waiting for another node to confirm").await;
+    nodes.run(2);
+    nodes.until_logged(1, "waiting to join a cluster").await;
+    assert_eq!(nodes.log(1).matches("creating cluster").count(), 1, "only the first start creates one");
 }

@@ -242,7 +242,7 @@ async fn one_node_grows_to_three() {
     servers[0].start(common).await.expect("AUTH pw; SELECT 1; RPUSH jobs a b", "2").await;
     let native = free_addresses(3).unwrap();
     let joining = |index: usize| format!("{common} --kv-listen {} --kv-join {}", native[index], native.join(" "));
-    servers[0].start(&format!("{common} --kv-listen {}", native[0])).await;
+    servers[0].start(&joining(0)).await;
     assert_contains(&servers[0].admin("cluster grow --yes").unwrap_err(), &["1 of the 3 nodes"]);
     for index in [1, 2] {
         servers[index].copy_certificates(&servers[0]);
@@ -266,6 +266,27 @@ async fn one_node_grows_to_three() {
     servers[2].admin(&format!("cluster status --servers {}", native[1])).unwrap();
     servers[2].process = None;
     assert_contains(&servers[2].refusal(common).await, &["--kv-join"]);
+}
+
+#[tokio::test]
+async fn the_first_node_starts_no_second_cluster_after_losing_its_disk() {
+    let (mut servers, restarts) = grow("", "").await;
+    let (without_join, _) = restarts[0].split_once("--kv-join").unwrap();
+    Redis::connect(&servers[0].address).await.expect("SET balance 100", "OK").await;
+    servers[0].process = None;
+    fs::remove_dir_all(servers[0].path("dump.kv")).unwrap();
+    fs::write(servers[0].path("log"), "").unwrap();
+    servers[0].process = Some(Process(servers[0].command(without_join).spawn().unwrap()));
+    until_true("it hears the others", async || servers[0].log().contains("creates no cluster")).await;
+    assert!(!servers[0].log().contains("Ready to accept"));
+
+    // With the certificates it rejoins, and leaves an old dump alone.
+    servers[0].process = None;
+    fs::remove_dir_all(servers[0].path("dump.kv")).unwrap();
+    servers[0].copy_certificates(&servers[1]);
+    fs::write(servers[0].path("dump.rdb"), b"REDIS0009\x00\x07balance\x03old\xff\0\0\0\0\0\0\0\0").unwrap();
+    let mut redis = servers[0].start(&format!("{without_join} --new-disk")).await;
+    until_true("it has the key", async || redis.last_reply("GET balance").await == "100").await;
 }
 
 #[tokio::test]

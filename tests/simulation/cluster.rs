@@ -87,6 +87,7 @@ impl Plan {
         }
         let coordination = &mut config.cluster.coordination;
         coordination.bootstrap = true;
+        coordination.is_address_new = true;
         if self.links.is_none() {
             // Short timeouts, so that sessions expire and leaders are elected within a run.
             coordination.heartbeat_ms = 150;

@@ -302,7 +302,7 @@ impl Arguments {
     pub fn start(self) -> Result<Start, StartError> {
         let (joins, has_data_dir) = (!self.overrides.join.is_empty(), self.overrides.data_dir.is_some());
         let (loader, mut scratch) = (self.overrides.loader(), None);
-        let settings = match (&self.short[..], self.dev, &self.config, &self.nodes) {
+        let mut settings = match (&self.short[..], self.dev, &self.config, &self.nodes) {
             ([id, listen, servers], ..) => loader.load(StartMode::ShortForm { id: short_id(id), listen, servers }),
             // The container image passes --dev by default. Each member would become a separate, insecure cluster.
             (_, true, _, Some(_)) => usage(
@@ -322,6 +322,10 @@ impl Arguments {
                 "no configuration given: use --config FILE, --nodes LIST, ID LISTEN SERVERS, --join HOST:PORT or --dev",
             ),
         }?;
+        // A temporary node is a new cluster at each start.
+        if scratch.is_some() {
+            settings.configure(|config| config.cluster.coordination.is_address_new = true);
+        }
         Ok(Start { settings, log_format: self.log_format, scratch })
     }
 

@@ -138,7 +138,11 @@ impl Handshake {
     /// Reads the `Hello` and writes the `Welcome`. `None` if there is nothing to log: the rejection is logged already,
     /// or the client closed without sending anything, as a port check does.
     async fn exchange(&self, stream: Stream) -> io::Result<Option<(Admitted, Stream)>> {
-        let stream = self.frontend.transport.accept(stream).await?;
+        let stream = self.frontend.transport.accept(stream).await.inspect_err(|error| {
+            if kv_wire::tls::is_distrust(error) {
+                self.frontend.reception.member_calls.note_distrust(self.from.ip());
+            }
+        })?;
         let mut reader = FrameReader::new(stream, GREETING);
         let (answer, outcome) = match reader.read_one().await.map(|hello| hello.map(RelayHello::into_parts)) {
             Ok(None) => return Ok(None),
@@ -198,6 +202,9 @@ impl Handshake {
             Role::Keeper(other) => {
                 let caller = admit_node(&other.node.map_or("a new node".into(), |node| format!("node {node}")))?;
                 reception.judge_caller(other, self.frontend.env.wall_ms())?;
+                if let (Some(_), Some(node)) = (other.cluster, other.node) {
+                    reception.member_calls.note_member(node, Some(&other.address));
+                }
                 let welcome =
                     Welcome::Keeper { version, cluster: name.unwrap_or_default().into(), keeper: reception.me() };
                 (welcome, Kind::Keeper(other.clone(), version), caller)
@@ -205,6 +212,8 @@ impl Handshake {
             Role::Peer { node, cluster, start, callee, arbiter } => {
                 let peer = format!("node {node}");
                 let caller = admit_node(&peer)?;
+                // First, because a node without a cluster refuses every data link.
+                reception.member_calls.note_member(*node, None);
                 reception.judge_peer(*cluster, *start)?;
                 let node = self.frontend.node.borrow().clone().ok_or_else(|| reception.starting())?;
                 if *callee != node.start.store {
@@ -310,7 +319,7 @@ async fn serve(
             let refusal = frontend.node.borrow().as_ref().and_then(|node| node.redis.gate.check_peer(version).err());
             match refusal.filter(|_| keeper.cluster.is_none()) {
                 Some(refusal) => Reception::refuse_join(stream.attach()?, refusal.to_string()).await,
-                None => frontend.reception.serve(keeper, stream, frontend.env.wall_ms()).await,
+                None => frontend.reception.serve(keeper, version, stream, frontend.env.wall_ms()).await,
             }
         }
     }

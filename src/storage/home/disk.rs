@@ -12,6 +12,8 @@ use crate::fjall::{self, FjallEngine, Settings, cut, salvage};
 use crate::identity::FORMAT_OF_KEYSPACES;
 use crate::{Engine, StorageError, disk};
 
+const ZOOKEEPER: &str = "zookeeper";
+
 pub struct DiskHome {
     directory: DataDir,
     settings: Settings,
@@ -257,6 +259,15 @@ impl Home for DiskHome {
 
     fn load_ring(&self) -> Option<Vec<u8>> {
         self.directory.load_ring()
+    }
+
+    fn save_zookeeper(&self, content: &[u8]) -> Result<(), StorageError> {
+        let path = self.directory.path();
+        disk::replace_file(path, ZOOKEEPER, content).map_err(|error| StorageError::io(&path.join(ZOOKEEPER), error))
+    }
+
+    fn load_zookeeper(&self) -> Option<Vec<u8>> {
+        std::fs::read(self.directory.path().join(ZOOKEEPER)).ok()
     }
 
     /// Fsyncs, closes the engine and writes the clean-shutdown marker. The marker is skipped if the disk is full, or if

@@ -132,6 +132,7 @@ impl Builder {
             self.keys.iter().for_each(|(key, value)| loader.set(key, value, "Builder::set"));
             let loaded = loader.load(StartMode::Nodes(&list));
             let mut settings = loaded.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+            settings.configure(|config| config.cluster.coordination.is_address_new = true);
             self.configure.iter().for_each(|change| settings.configure(change));
             all.insert(id, settings);
         }

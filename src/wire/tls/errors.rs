@@ -5,6 +5,13 @@ use std::io;
 use rustls::{AlertDescription, CertificateError, Error, ExtendedKeyPurpose};
 
 const INVALID: &str = "is invalid; inspect it with `openssl x509 -text`, or issue one with `kv-cli certs`";
+const DISTRUSTED: &str =
+    "the peer does not trust the CA of our certificate; use a certificate from a CA that it trusts";
+
+/// Whether a handshake failed because the peer expects a certificate from another CA.
+pub fn is_distrust(error: &io::Error) -> bool {
+    error.to_string() == DISTRUSTED
+}
 
 /// Rewrites the message of a TLS error. Other errors pass through.
 pub fn explain(error: io::Error) -> io::Error {
@@ -27,9 +34,7 @@ pub(super) fn describe(error: &Error) -> String {
         }
         Error::AlertReceived(alert) => match alert {
             Alert::CertificateExpired => "the peer rejected our certificate as expired; renew it, or check the clocks",
-            Alert::UnknownCA | Alert::DecryptError => {
-                "the peer does not trust the CA of our certificate; use a certificate from a CA that it trusts"
-            }
+            Alert::UnknownCA | Alert::DecryptError => DISTRUSTED,
             Alert::CertificateRequired | Alert::NoCertificate => "the peer requires a client certificate",
             Alert::BadCertificate | Alert::UnsupportedCertificate | Alert::CertificateUnknown => {
                 "the peer rejected our certificate; its log has the reason"

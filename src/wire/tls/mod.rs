@@ -35,6 +35,7 @@ pub use authority::Authority;
 pub use certificate::Holder;
 use endpoints::Endpoints;
 pub(super) use errors::explain;
+pub use errors::is_distrust;
 pub use files::{BadFile, read};
 #[cfg(feature = "server")]
 pub use foreign::{ClientAuthentication, ForeignTls};

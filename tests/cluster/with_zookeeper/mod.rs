@@ -9,6 +9,8 @@ mod operators;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kv_test_support::cli::Cli;
+use kv_test_support::moving::{is_known, loads};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::zookeeper::Server;
 
@@ -51,4 +53,25 @@ async fn siblings_are_kept_and_resolved() {
 async fn a_further_owner_stands_in() {
     let Some(cluster) = three_nodes().await else { return };
     fallback::a_further_owner_stands_in(cluster).await;
+}
+
+#[tokio::test]
+async fn a_node_joins_with_only_a_seed_and_restarts_without_it() {
+    const SEED: u32 = 1;
+    let Some(mut cluster) = three_nodes().await else { return };
+    let id = cluster.add(SEED);
+    cluster.restart(id).await;
+    is_known(&cluster, id).await;
+    for command in [&["join", "4"][..], &["commit", "--yes"], &["watch"]] {
+        Cli::of(&cluster).prints(&[&["cluster"], command].concat());
+    }
+    assert!(loads(&cluster.client().await, id).await.iter().any(|(node, replicas)| *node == id && *replicas > 0));
+
+    cluster.kill(&[SEED, id]);
+    cluster.restart(id).await;
+    // That needs a lease, which only ZooKeeper gives.
+    cluster.wait_until_ready().await;
+    let next = cluster.add(id);
+    cluster.restart(next).await;
+    cluster.wait_until_ready().await;
 }

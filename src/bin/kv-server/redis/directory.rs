@@ -11,6 +11,7 @@
 //! | `loading` | exists from before a new store starts until its dump is loaded |
 //! | `replaced`, `replaced.2`, ... | the stores that a later load has replaced |
 //! | `maxmemory`, `notify-keyspace-events`, `users` | the directives that were last applied to the cluster |
+//! | `maxmemory-agreed` | the last directives that were also the cluster's limit |
 
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, Write};
@@ -198,7 +199,12 @@ impl Directory {
         }
         let file = self.path.join("node.toml");
         let mut settings = loader.load(StartMode::File(&file)).map_err(|error| error.to_string())?;
-        settings.configure(|config| config.node.resp.listen = redis_address.map(|address| address.to_string()));
+        let is_advertised = options.keys.iter().any(|(key, _)| key == "advertise");
+        settings.configure(|config| {
+            config.node.resp.listen = redis_address.map(|address| address.to_string());
+            config.cluster.coordination.is_address_new =
+                options.listen.is_none() && !is_advertised && !options.has_new_disk;
+        });
         Ok(settings)
     }
 

@@ -79,11 +79,15 @@ pub fn find(options: &Options, directory: &Directory) -> Result<Dump> {
     if let Some(record) = record {
         return later_start(options, directory, &files, record);
     }
-    // These files are older than the store's data. The first save keeps them under another name.
+    record_as_outdated(directory, &files)?;
+    Ok(ignored())
+}
+
+/// For files that are older than the store's data. The first save keeps them under another name.
+fn record_as_outdated(directory: &Directory, files: &Files) -> Result<()> {
     let mut record = Record::new(directory);
     record.files = KnownFile::read_all(&files.existing()?)?;
-    record.write(directory)?;
-    Ok(ignored())
+    record.write(directory)
 }
 
 /// How to replace a lost store by its last dump, if there is one.
@@ -241,6 +245,12 @@ impl Dump {
         }
         // After an in-process restart, the load may be complete.
         let (Dump::Pending(source), Some(replaced)) = (self, directory.read(MARKER)?) else { return Ok(false) };
+        // The node has lost its disk and rejoined its cluster, whose keys the file would overwrite.
+        if node.ring.load().ring.members().len() > 1 {
+            log::warn!("ignoring {}, because this node has rejoined its cluster", source.path().display());
+            record_as_outdated(directory, &Files::of(options))?;
+            return directory.remove(MARKER).map(|()| false);
+        }
         if matches!(source, Source::Aof(_)) && directory.store_starts()? > 1 {
             return Err(in_file(&directory.data())("the node has restarted while it loaded the AOF; remove this data"));
         }

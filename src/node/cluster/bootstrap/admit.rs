@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use kv_coordination::nookeeper::types::RaftId;
 use kv_wire::boxed;
 use kv_wire::frame::{self, FrameReader, GREETING};
-use kv_wire::handshake::Keeper;
+use kv_wire::handshake::{Keeper, VERSION_10};
 use kv_wire::join::{Admission, Join, Joined};
 use kv_wire::net::{Detached, Stream};
 use tokio::io::AsyncWriteExt;
@@ -23,11 +23,11 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 impl Reception {
     /// Answers a join request, or hands a member's coordination link to the embedded service.
     #[boxed]
-    pub async fn serve(&self, from: Keeper, stream: Detached, wall_ms: u64) -> io::Result<()> {
+    pub async fn serve(&self, from: Keeper, version: u16, stream: Detached, wall_ms: u64) -> io::Result<()> {
         match self.nookeeper.get() {
             // A node without a cluster can only ask to join.
             _ if from.cluster.is_none() => {
-                Self::answer(stream.attach()?, |join| async move { self.admit(&join, wall_ms).await }).await
+                Self::answer(stream.attach()?, |join| async move { self.admit(&join, version, wall_ms).await }).await
             }
             Some(nookeeper) => {
                 nookeeper.serve(from, stream);
@@ -57,9 +57,17 @@ impl Reception {
         .await?
     }
 
-    async fn admit(&self, join: &Join, wall_ms: u64) -> Joined {
+    async fn admit(&self, join: &Join, version: u16, wall_ms: u64) -> Joined {
         if self.me().cluster.is_none() {
             return self.judge_founder(join);
+        }
+        // The node registers itself, so that one which cannot reach ZooKeeper never becomes a member.
+        if let Some(address) = self.zookeeper.get() {
+            if version < VERSION_10 {
+                let reason = "the cluster keeps its metadata in ZooKeeper, so joining needs KV 0.1.8 or newer".into();
+                return Joined::Refused { reason };
+            }
+            return Joined::UseZooKeeper(address.clone());
         }
         if let Some(admission) = self.admit_founding_member(join) {
             return Joined::Admitted(admission);

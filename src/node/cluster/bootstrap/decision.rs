@@ -3,7 +3,7 @@
 //! Only the voter with the lowest ID creates the cluster, and only when a majority of voters, including itself, report
 //! that their stores belong to no cluster. Each founding member takes part under the store ID that it reported while
 //! fresh, so no store can be committed to two clusters. If any response shows an existing cluster, the node joins that
-//! instead.
+//! instead. A single voter also waits for one other node, because it may have lost the disk of an existing cluster.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +32,8 @@ pub enum Decision {
     Await(NodeId),
     /// Fewer than a majority of voters responded.
     Wait { silent: Vec<NodeId> },
+    /// This node is the only voter, and none of the other nodes responded.
+    Alone,
 }
 
 /// Decides from the probes of all configured nodes, including this node, `own`.
@@ -52,6 +54,9 @@ pub fn decide(own: NodeId, voters: &[NodeId], seen: &BTreeMap<NodeId, Probe>) ->
     silent.cold_sort();
     if 2 * (voters.len() - silent.len()) <= voters.len() {
         return Decision::Wait { silent };
+    }
+    if seen.len() > 1 && seen.keys().filter(|node| **node != own).all(is_silent) {
+        return Decision::Alone;
     }
     if seen.keys().any(is_silent) { Decision::Soon } else { Decision::Found }
 }
@@ -104,6 +109,18 @@ mod tests {
         assert_eq!(decide_at(1, &[member(1, 8), fresh(2), member(3, 7)]), Decision::Join);
         // This node was wiped and readmitted, and the Raft group has not contacted it yet.
         assert_eq!(decide_at(1, &[member(1, 8), member(2, 8), member(3, 8)]), Decision::Join);
+    }
+
+    #[test]
+    fn a_single_voter_needs_one_other_node() {
+        let decide_with = |others: &[(u32, Probe)]| {
+            let seen = others.iter().cloned().chain([fresh(1)]).map(|(node, probe)| (NodeId(node), probe));
+            decide(NodeId(1), &[NodeId(1)], &seen.collect())
+        };
+        let silent = |node| (node, Probe::Silent("it is off".into()));
+        assert_eq!(decide_with(&[]), Decision::Found);
+        assert_eq!(decide_with(&[silent(2), silent(3)]), Decision::Alone);
+        assert_eq!(decide_with(&[fresh(2), silent(3)]), Decision::Soon);
     }
 
     #[test]

@@ -45,6 +45,12 @@ impl Discovery {
         format!("waiting for a majority of voters to create the cluster; missing: {}", silent.join(", "))
     }
 
+    pub fn waits_for_another_node(&self) -> String {
+        let others = self.seen.keys().filter(|node| Some(**node) != self.own.node);
+        let others = Vec::from_iter(others.map(|node| self.describe(*node))).join(", ");
+        format!("waiting for another node to confirm that the cluster does not exist yet; missing: {others}")
+    }
+
     pub fn waits_for_founder(&self, founder: NodeId) -> String {
         let waits = format!("waiting for {} to create the cluster", self.describe(founder));
         match self.seen.get(&founder) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_config::{CoordinationConfig, NodeEntry};
+use kv_config::{CoordinationConfig, CoordinationKind, NodeEntry};
 use kv_coordination::api::Service;
 use kv_coordination::nookeeper::types::{Endpoint, RaftId};
 use kv_coordination::nookeeper::{self, Nookeeper};
@@ -27,10 +27,17 @@ pub(super) const PAUSE: Duration = Duration::from_millis(200);
 const GRACE: Duration = Duration::from_secs(3);
 
 impl Bootstrap {
-    /// Makes the store a member if it is not one yet, and starts the local Raft replica.
-    pub(super) async fn enter_embedded(&mut self) -> Result<Nookeeper, BootstrapError> {
+    /// Makes the store a member if it is not one yet, and starts the local Raft replica. Returns `None` if the cluster
+    /// turns out to use ZooKeeper, which the configuration then names.
+    pub(super) async fn enter_embedded(&mut self) -> Result<Option<Nookeeper>, BootstrapError> {
         let was_member = self.is_member();
         let founders = if was_member { None } else { self.find_cluster().await? };
+        if was_member {
+            self.recall_zookeeper().await;
+        }
+        if self.config.cluster.coordination.kind == CoordinationKind::ZooKeeper {
+            return Ok(None);
+        }
         let nookeeper = self.start_replica().await?;
         if !mutant!(IgnoreDivergedMetadata) {
             self.start_readmission(&nookeeper);
@@ -48,21 +55,26 @@ impl Bootstrap {
         if self.is_voter() && self.config.cluster.coordination.bootstrap {
             self.write_founding(&nookeeper);
         }
-        Ok(nookeeper)
+        Ok(Some(nookeeper))
     }
 
-    /// Retries until the store belongs to a cluster. Returns the founding stores if this node created it.
+    /// Retries until the store belongs to a cluster, or has been sent to ZooKeeper. Returns the founding stores if this
+    /// node created the cluster.
     async fn find_cluster(&mut self) -> Result<Option<BTreeMap<NodeId, StoreId>>, BootstrapError> {
         let mut enough_since = None;
         loop {
             let missing = self.missing().or_else(|| self.quarantined());
             self.reception.set_vacant(missing.is_some());
-            let may_make = missing.is_none() && self.config.cluster.coordination.bootstrap && !self.config.node.joins();
+            let bootstraps = self.config.cluster.coordination.bootstrap && !self.config.node.joins();
+            let objection = self.reception.member_calls.objection(&self.config.cluster).filter(|_| bootstraps);
+            let may_make = bootstraps && missing.is_none() && objection.is_none();
             let discovery = if may_make { Some(self.probe_nodes().await) } else { None };
             match discovery.as_ref().map(|discovery| (discovery, &discovery.decision)) {
                 Some((discovery, decision @ (Decision::Found | Decision::Soon))) => {
                     let since = enough_since.get_or_insert_with(Instant::now);
-                    if *decision == Decision::Found || since.elapsed() > GRACE {
+                    if since.elapsed() < self.time_for_member_calls() {
+                        self.reception.wait_for("checking that no cluster has a member at this address".into());
+                    } else if *decision == Decision::Found || since.elapsed() > GRACE {
                         match self.is_agreed(discovery).await {
                             Ok(()) => return self.create_cluster(discovery.founders()).map(Some),
                             Err(disagreement) => self.reception.wait_for_a_hand(disagreement),
@@ -72,15 +84,16 @@ impl Bootstrap {
                 Some((discovery, Decision::Wait { silent })) => {
                     self.reception.wait_for(discovery.waits_for_voters(silent))
                 }
+                Some((discovery, Decision::Alone)) => self.reception.wait_for(discovery.waits_for_another_node()),
                 // Never replace a disk that is known to be merely unmounted.
                 _ if lock(&self.home).is_unmounted() && !self.config.node.new_disk => {
                     self.reception.wait_for_a_hand(missing.unwrap_or_default());
                 }
                 others => {
                     let Some((refusals, silent)) = self.request_join().await? else { return Ok(None) };
-                    match (missing, others) {
-                        (Some(missing), _) => {
-                            self.reception.wait_for_a_hand([vec![missing], refusals].concat().join(". "));
+                    match (missing.or(objection), others) {
+                        (Some(reason), _) => {
+                            self.reception.wait_for_a_hand([vec![reason], refusals].concat().join(". "));
                         }
                         (None, Some((discovery, Decision::Await(founder)))) => {
                             self.reception.wait_for(discovery.waits_for_founder(*founder));
@@ -94,6 +107,16 @@ impl Bootstrap {
             }
             self.pause().await;
         }
+    }
+
+    /// How long a node that would create a cluster alone first waits: until every running member has reconnected.
+    fn time_for_member_calls(&self) -> Duration {
+        let cluster = &self.config.cluster;
+        if cluster.nodes.len() > 1 || cluster.coordination.is_address_new {
+            return Duration::ZERO;
+        }
+        let timing = &self.config.node.timing;
+        Duration::from_millis(timing.connect_timeout_ms + timing.reconnect_max_ms)
     }
 
     /// A message about the store that should be in the data directory, if it is missing.
@@ -117,12 +140,17 @@ impl Bootstrap {
     /// Finds the stores with which an interrupted founder can finish. Returns none if an existing Raft group contacts
     /// this node first.
     async fn find_voters(&mut self, nookeeper: &Nookeeper) -> BTreeMap<NodeId, StoreId> {
+        let began = Instant::now();
         loop {
             let discovery = self.probe_nodes().await;
+            // The store may instead have been admitted to a cluster whose leader has not reached it yet.
+            let is_uncalled = began.elapsed() >= self.time_for_member_calls()
+                && self.reception.member_calls.objection(&self.config.cluster).is_none();
             match &discovery.decision {
-                Decision::Found | Decision::Soon => return discovery.founders(),
+                Decision::Found | Decision::Soon if is_uncalled => return discovery.founders(),
                 Decision::Wait { silent } => self.reception.wait_for(discovery.waits_for_voters(silent)),
-                Decision::Join | Decision::Await(_) => {}
+                Decision::Alone => self.reception.wait_for(discovery.waits_for_another_node()),
+                Decision::Found | Decision::Soon | Decision::Join | Decision::Await(_) => {}
             }
             if nookeeper.is_founded() {
                 return BTreeMap::new();
@@ -165,13 +193,13 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Sends a join request to each seed. Returns `None` once admitted; otherwise the members' reasons for waiting and
-    /// the connection errors.
+    /// Sends a join request to each seed. Returns `None` once admitted or sent to ZooKeeper; otherwise the members'
+    /// reasons for waiting and the connection errors.
     async fn request_join(&mut self) -> Result<Option<(Vec<String>, Vec<String>)>, BootstrapError> {
         let own = self.config.node.id;
         let listed = self.config.cluster.nodes.iter().filter(|node| node.id != own).map(|node| node.address.clone());
         let seeds: Vec<String> = match &self.config.node.join[..] {
-            [] => listed.collect(),
+            [] => listed.chain(self.reception.member_calls.seeds(&self.config.cluster)).collect(),
             join => join.to_vec(),
         };
         let join = self.join();
@@ -179,6 +207,10 @@ impl Bootstrap {
         for seed in seeds {
             match self.join_client().ask(&seed, &join).await {
                 Ok(Joined::Admitted(admission)) => return self.adopt(admission).map(|()| None),
+                Ok(Joined::UseZooKeeper(address)) => {
+                    self.switch_to_zookeeper(address);
+                    return Ok(None);
+                }
                 // Members usually give the same reason.
                 Ok(Joined::NotYet { reason }) if refusals.contains(&reason) => {}
                 Ok(Joined::NotYet { reason }) => refusals.push(reason),
@@ -310,8 +342,9 @@ impl Bootstrap {
         });
     }
 
+    /// A forced recovery proves that the cluster exists.
     fn makes_cluster(&self) -> bool {
-        self.config.cluster.founder() == Some(self.config.node.id)
+        self.config.cluster.founder() == Some(self.config.node.id) && self.reception.me().generation == 0
     }
 
     fn is_voter(&self) -> bool {

@@ -1,19 +1,81 @@
 //! Creates or joins a cluster that uses an external coordination service: ZooKeeper, or one supplied by a test.
+//!
+//! A node that joins has no cluster file. A member tells it where ZooKeeper is, and it saves that on its disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kv_config::CoordinationKind;
 use kv_coordination::api::{self, Service, Session};
 use kv_coordination::registry;
 use kv_coordination::tree::PathError;
 use kv_coordination::zookeeper::ZooKeeper;
 use kv_core::id::ClusterId;
-use kv_wire::join::Admission;
+use kv_core::msgpack;
+use kv_wire::handshake::Keeper;
+use kv_wire::join::{Admission, Joined, ZooKeeperAddress};
 use rand::Rng;
 
-use super::{Bootstrap, BootstrapError, draw, founding, register};
+use super::join_client::JoinClient;
+use super::{Bootstrap, BootstrapError, draw, founding, lock, register};
 
 impl Bootstrap {
+    pub(super) fn switch_to_zookeeper(&mut self, address: ZooKeeperAddress) {
+        let coordination = &mut self.config.cluster.coordination;
+        coordination.kind = CoordinationKind::ZooKeeper;
+        coordination.servers = address.servers;
+        coordination.root = Some(address.root);
+        coordination.bootstrap = false;
+    }
+
+    /// Switches a member to ZooKeeper if it has joined such a cluster.
+    pub(super) async fn recall_zookeeper(&mut self) {
+        let saved = lock(&self.home).load_zookeeper();
+        let saved = saved.and_then(|saved| msgpack::decode::<(Option<ClusterId>, ZooKeeperAddress)>(&saved).ok());
+        // The file outlives a quarantined store, whose successor may belong to another cluster.
+        let saved = saved.filter(|(cluster, _)| *cluster == self.reception.me().cluster).map(|(_, address)| address);
+        // Only a member that has taken part in the embedded service has a ring and a Raft log.
+        let has_ring = lock(&self.home).load_ring().is_some();
+        let has_raft_log = lock(&self.home).identity().coordination_made;
+        if saved.is_none() && has_ring && has_raft_log {
+            return;
+        }
+        // The seeds go first, because ZooKeeper may have moved.
+        if let Some(address) = self.ask_for_zookeeper().await.or(saved) {
+            self.switch_to_zookeeper(address);
+        }
+    }
+
+    async fn ask_for_zookeeper(&self) -> Option<ZooKeeperAddress> {
+        let member = self.join_client();
+        let joiner = JoinClient { keeper: Keeper { cluster: None, ..member.keeper.clone() }, ..member.clone() };
+        for seed in self.config.node.join.iter().filter(|seed| **seed != self.config.node.advertise) {
+            // A join request names no cluster, so a handshake as a member must first show that this is the right one.
+            if !member.probe(seed).await.is_ok_and(|peer| peer.cluster == member.keeper.cluster) {
+                continue;
+            }
+            if let Ok(Joined::UseZooKeeper(address)) = joiner.ask(seed, &self.join()).await {
+                return Some(address);
+            }
+        }
+        None
+    }
+
+    /// Lets the node start while its seeds are down.
+    pub(super) fn save_zookeeper(&self) -> Result<(), BootstrapError> {
+        let content = msgpack::encode(&(self.reception.me().cluster, self.zookeeper_address()));
+        let home = lock(&self.home);
+        if home.load_zookeeper().as_ref() != Some(&content) {
+            home.save_zookeeper(&content)?;
+        }
+        Ok(())
+    }
+
+    fn zookeeper_address(&self) -> ZooKeeperAddress {
+        let cluster = &self.config.cluster;
+        ZooKeeperAddress { servers: cluster.coordination.servers.clone(), root: cluster.coordination_root() }
+    }
+
     pub(super) fn zookeeper(&self) -> Result<ZooKeeper, BootstrapError> {
         let config = &self.config.cluster;
         let root = config
@@ -22,6 +84,7 @@ impl Bootstrap {
             .map_err(|error: PathError| BootstrapError::Service(error.to_string()))?;
         let servers = config.coordination.servers.join(",");
         let zookeeper = ZooKeeper::new(&servers, root).map_err(|error| BootstrapError::Service(error.to_string()))?;
+        self.reception.zookeeper.get_or_init(|| self.zookeeper_address());
         // Unresponsive servers time out one after another, so log the reason for the delay first.
         self.reception.wait_for(format!("waiting for ZooKeeper at {servers}"));
         Ok(zookeeper)

@@ -1,9 +1,10 @@
 //! Start-up: turns a data directory into a cluster member with a running coordination service.
 //!
 //! 1. A fresh store finds a cluster (`embedded`, `external`). It probes the configured nodes (`discovery`) and either
-//!    creates the cluster (`decision`) or asks a member to admit it (`join_client`, answered by `admit`). If the node
-//!    had another store before, admission is delayed in case that disk returns (`vacancy`). A store that is already a
-//!    member instead checks with its peers that it is not a stale copy (`peer_check`).
+//!    creates the cluster (`decision`) or asks a member to admit it (`join_client`, answered by `admit`). It creates
+//!    none if members that the configuration does not list call it (`member_calls`). If the node had another store
+//!    before, admission is delayed in case that disk returns (`vacancy`). A store that is already a member instead
+//!    checks with its peers that it is not a stale copy (`peer_check`).
 //! 2. The coordination service starts: either the embedded Raft replica, on its own `thread`, or a ZooKeeper client.
 //! 3. From then on, both sides validate every handshake between nodes (`reception`). They refuse a store that was
 //!    rolled back, a clone that runs beside its original (`callers`) and a member of another cluster. The refusing node
@@ -20,6 +21,7 @@ mod embedded;
 mod ending;
 mod external;
 mod join_client;
+mod member_calls;
 mod peer_check;
 mod readmission;
 mod reception;
@@ -147,20 +149,24 @@ impl Bootstrap {
         }
         let (status, session) = (SharedStatus::default(), SharedSession::default());
         let tell = |provider: Box<dyn Status>| status.store(Some(Arc::new(provider)));
-        let service: Arc<dyn Service> = match (given, self.config.cluster.coordination.kind) {
+        let is_embedded = given.is_none() && self.config.cluster.coordination.kind == CoordinationKind::Embedded;
+        let nookeeper = if is_embedded { self.enter_embedded().await? } else { None };
+        let service: Arc<dyn Service> = match (given, nookeeper) {
             (Some(given), _) => {
                 self.enter_external(&*given).await?;
                 given
             }
-            (None, CoordinationKind::ZooKeeper) => {
+            (None, None) => {
                 let zookeeper = self.zookeeper()?;
                 let servers = self.config.cluster.coordination.servers.clone();
                 tell(Box::new(ZooKeeperStatus { servers, session: session.clone() }));
                 self.enter_external(&zookeeper).await?;
+                if is_embedded {
+                    self.save_zookeeper()?;
+                }
                 Arc::new(zookeeper)
             }
-            (None, CoordinationKind::Embedded) => {
-                let nookeeper = self.enter_embedded().await?;
+            (None, Some(nookeeper)) => {
                 tell(Box::new(nookeeper.clone()));
                 Arc::new(nookeeper)
             }

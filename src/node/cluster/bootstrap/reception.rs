@@ -11,9 +11,11 @@ use kv_coordination::nookeeper::Nookeeper;
 use kv_coordination::registry::{self, StoreRecord, Verdict};
 use kv_core::id::{ClusterId, NodeId, Start, StoreId};
 use kv_wire::handshake::{Keeper, Refusal};
+use kv_wire::join::ZooKeeperAddress;
 use tokio::time::Instant;
 
 use super::callers::{Callers, Present};
+use super::member_calls::MemberCalls;
 use super::suspects::Suspects;
 use super::vacancy::Vacancies;
 
@@ -40,6 +42,9 @@ pub struct Reception {
     registered: ArcSwap<StoreRecords>,
     callers: Callers,
     pub suspects: Suspects,
+    pub member_calls: MemberCalls,
+    /// Set if the cluster keeps its metadata in ZooKeeper.
+    pub(super) zookeeper: OnceLock<ZooKeeperAddress>,
     /// Set once the coordination service can register joining nodes.
     pub service: OnceLock<Arc<dyn Service>>,
     /// Set once the embedded service is running.
@@ -58,6 +63,8 @@ impl Reception {
             registered: ArcSwap::default(),
             callers: Callers::default(),
             suspects: Suspects::default(),
+            member_calls: MemberCalls::default(),
+            zookeeper: OnceLock::new(),
             service: OnceLock::new(),
             nookeeper: OnceLock::new(),
         }
