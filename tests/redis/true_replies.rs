@@ -46,6 +46,9 @@ async fn assert_scripts_count_receivers(addresses: &[&str], database: u32) {
     }
     redis.expect("FCALL tell 0 jobs", "3").await;
     redis.expect("MULTI; PUBLISH jobs m; SPUBLISH jobs m; FCALL tell 0 junk; EXEC", "[3, 1, 1]").await;
+    let pipeline = ["FCALL tell 1 key jobs", "INCR runs", "FCALL tell 1 key jobs", "FCALL tell 1 key junk"].repeat(2);
+    let replies = Vec::from_iter(redis.pipeline(&pipeline).await.iter().map(ToString::to_string));
+    assert_eq!(replies, ["3", "1", "3", "1", "3", "2", "3", "1"]);
     let calls = String::from_iter((0..100).map(|number| format!("FCALL tell 1 key j{number}; ")));
     redis.expect(&format!("MULTI; {calls}EXEC"), &format!("[{}]", ["1"; 100].join(", "))).await;
 

@@ -241,7 +241,8 @@ async fn look_up_subscriptions(client: &Client, named: Option<&BTreeSet<(TopicKi
     Subscriptions { channels, is_complete: named.is_none(), patterns }
 }
 
-fn weight_of(subscriptions: &Subscriptions) -> usize {
+/// Roughly the encoded size.
+pub fn weight_of(subscriptions: &Subscriptions) -> usize {
     let names = subscriptions.channels.keys().map(|(_, name)| name).chain(subscriptions.patterns.keys());
     names.map(|name| SUBSCRIPTION_BYTES + name.len()).sum()
 }

@@ -20,9 +20,13 @@ use crate::arguments::weight;
 use crate::commands::{Scope, Task};
 use crate::error::{CommandResult, failure_reply};
 use crate::execution::plan::Plan;
+use crate::execution::script_inputs::weight_of;
 use crate::session::Session;
 use crate::store::{Client, unexpected_answer};
 use crate::table::{Gather, Handler};
+
+/// For the copies in one request.
+const SHARED_SUBSCRIPTION_BYTES_MAX: usize = 256 << 10;
 
 impl Destination {
     /// Adapts a plan for a bucket with one shard.
@@ -76,7 +80,10 @@ pub async fn run_commands(
     let Some((first, protocol)) = calls.clone().next() else { return Ok(vec![]) };
     let mut result = client.submit_mixed(first.shard, steps.freeze(), kind, reads, None).await;
     if result.as_ref().is_ok_and(|replies| replies.resend.is_some()) {
-        let encode = |calls: &[(Forwarded, Protocol)], out: &mut BytesMut| calls[0].0.encode(protocol, out);
+        let encode = |completed: &[(Forwarded, Protocol)], out: &mut BytesMut| {
+            completed[0].0.encode(protocol, out);
+            encode_with_subscriptions_of(&completed[0].0, calls.clone().skip(1), out);
+        };
         result = Box::pin(resubmit(client, first.shard, kind, result?, &mut [(first.clone(), protocol)], encode)).await;
     }
     match result {
@@ -86,6 +93,24 @@ pub async fn run_commands(
             Ok(reroute(client, calls).boxed_local().await)
         }
         Err(failure) => Err(failure),
+    }
+}
+
+/// Lets the rest of a pipeline use the subscriptions that were looked up for its first script, so that they share a
+/// commit. All these calls had arrived by then, so the counts are as current for them. Without any, it encodes nothing.
+fn encode_with_subscriptions_of<'a>(
+    first: &Forwarded,
+    rest: impl Iterator<Item = (&'a Forwarded, Protocol)>,
+    out: &mut BytesMut,
+) {
+    let Some(known) = first.inputs.as_ref().and_then(|inputs| inputs.subscriptions.as_ref()) else { return };
+    let Some(calls_max) = SHARED_SUBSCRIPTION_BYTES_MAX.checked_div(weight_of(known)) else { return };
+    for (one, protocol) in rest.take(calls_max) {
+        let mut one = one.clone();
+        if let Some(inputs) = &mut one.inputs {
+            inputs.subscriptions = Some(known.clone());
+        }
+        one.encode(protocol, out);
     }
 }
 
