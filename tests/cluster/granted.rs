@@ -77,12 +77,15 @@ impl Locked {
     async fn start() -> Locked {
         let (folder, free) = (certificates(), free_addresses(2).unwrap());
         let (tls, http, resp) = (Tls::new(folder.path().join("node.pem")), Http(free[0].clone()), free[1].clone());
-        let builder = Cluster::builder().nodes(1).sync(SyncPolicy::Never).configure(move |config| {
-            (config.node.http.listen, config.node.resp.listen) = (Some(free[0].clone()), Some(free[1].clone()));
-            (config.node.tls, config.cluster.partitions) = (Some(tls.clone()), PARTITIONS);
-            config.node.limits.connections_max = CONNECTIONS_MAX;
-            config.node.resp.password = Some("of-before".into());
-        });
+        let builder =
+            Cluster::builder().set("transactional_databases", "false").nodes(1).sync(SyncPolicy::Never).configure(
+                move |config| {
+                    (config.node.http.listen, config.node.resp.listen) = (Some(free[0].clone()), Some(free[1].clone()));
+                    (config.node.tls, config.cluster.partitions) = (Some(tls.clone()), PARTITIONS);
+                    config.node.limits.connections_max = CONNECTIONS_MAX;
+                    config.node.resp.password = Some("of-before".into());
+                },
+            );
         let cluster = builder.start().await.unwrap();
         let transport = Transport::new(Some(Tls::new(folder.path().join("ca.crt"))), false);
         Locked { admin: cluster.client().await.unwrap(), http, resp, transport, cluster, folder }

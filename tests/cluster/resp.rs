@@ -523,10 +523,13 @@ async fn a_pipeline_does_not_wait_for_the_disk_at_each_turn() {
     const PAIRS: usize = 300;
     let address = free_addresses(1).unwrap().remove(0);
     let listen = address.clone();
-    let builder = Cluster::builder().nodes(1).sync(SyncPolicy::Always).configure(move |config| {
-        config.cluster.partitions = 16;
-        config.node.resp.listen = Some(listen.clone());
-    });
+    let builder =
+        Cluster::builder().set("transactional_databases", "false").nodes(1).sync(SyncPolicy::Always).configure(
+            move |config| {
+                config.cluster.partitions = 16;
+                config.node.resp.listen = Some(listen.clone());
+            },
+        );
     let cluster = builder.start().await.unwrap();
     let mut redis = Redis::connect(&address).await;
     let client = cluster.client().await.unwrap();

@@ -14,14 +14,15 @@ pub async fn start(configure: impl Fn(&mut Config) + 'static) -> (Cluster, Vec<S
     let addresses = free_addresses(6).unwrap();
     let resp = addresses[..3].to_vec();
     let http = [3, 4, 5].map(|index| Http(addresses[index].clone()));
-    let builder = Cluster::builder().sync(SyncPolicy::Never).configure(move |config| {
-        let index = config.node.id.0 as usize - 1;
-        config.node.resp.listen = Some(addresses[index].clone());
-        config.node.http.listen = Some(addresses[3 + index].clone());
-        // The cost of a start grows with the number of partitions.
-        config.cluster.partitions = 16;
-        configure(config);
-    });
+    let builder =
+        Cluster::builder().set("transactional_databases", "false").sync(SyncPolicy::Never).configure(move |config| {
+            let index = config.node.id.0 as usize - 1;
+            config.node.resp.listen = Some(addresses[index].clone());
+            config.node.http.listen = Some(addresses[3 + index].clone());
+            // The cost of a start grows with the number of partitions.
+            config.cluster.partitions = 16;
+            configure(config);
+        });
     (builder.start().await.unwrap(), resp, http)
 }
 
