@@ -9,6 +9,7 @@ use clap::{Args, ValueEnum};
 use kv_backup::staging::{Staging, create_private};
 use kv_backup::stored::StoredBackup;
 use kv_cli_runtime::{CliError, Exit, Interrupt, Name, Progress, note};
+use kv_core::database::DatabaseZero;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_import::export::Origin;
 use kv_import::export::json::write_lines;
@@ -17,7 +18,6 @@ use kv_import::export::source::Source;
 use kv_rdb::Version;
 
 use crate::connection::ConnectOptions;
-use crate::databases::note_if_mistaken;
 use crate::options::{KeyOption, TimeOptions, name, path};
 
 const RDB_VERSIONS: [&str; 6] = ["9", "10", "11", "12", "14", "80"];
@@ -139,7 +139,8 @@ impl Export {
             return self.write_rdb(origin, target, interrupt).await;
         }
         let origin = origin.await?;
-        self.note_database_zero(&origin).await;
+        // It only explains an empty result, so the export does not depend on it.
+        let zero = origin.database_zero().await.ok();
         let mut source = Source::open(origin, bucket.clone().into(), self.prefix.clone().into()).await?;
         let mut progress = Progress::of_partitions();
         loop {
@@ -163,7 +164,7 @@ impl Export {
             }
         }
         progress.end();
-        self.check_has_keys(&progress)?;
+        self.check_has_keys(&progress, zero)?;
         target.finish().map_err(|error| self.write_error(error))?;
         note(format_args!("exported {progress}"));
         Ok(Exit::Done)
@@ -176,9 +177,10 @@ impl Export {
         mut interrupt: Interrupt,
     ) -> Result<Exit, CliError> {
         let mut progress = Progress::of_partitions();
+        let mut zero = None;
         let encode = async {
             let origin = origin.await?;
-            self.note_database_zero(&origin).await;
+            zero = Some(origin.database_zero().await?);
             let version = self.rdb_version.map(Version);
             let export = RdbExport { origin, bucket: self.bucket.as_ref(), prefix: self.prefix.as_ref(), version };
             export.encode(&mut progress).await
@@ -186,7 +188,7 @@ impl Export {
         let body = interrupt.cancels(encode).await;
         progress.end();
         let mut body = body.inspect_err(|_| note("note: nothing was written"))?;
-        self.check_has_keys(&progress)?;
+        self.check_has_keys(&progress, zero)?;
         body.write_file(&mut target.writer).and_then(|()| target.finish()).map_err(|error| self.write_error(error))?;
         let readers = match body.version {
             Version::REDIS_5 => "Redis 5 or newer, and Valkey",
@@ -203,14 +205,8 @@ impl Export {
         Ok(if body.lacks_siblings { Exit::Usage } else { Exit::Done })
     }
 
-    async fn note_database_zero(&self, origin: &Origin<'_>) {
-        if let Origin::Cluster(client) = origin {
-            note_if_mistaken(client, self.bucket.as_ref()).await;
-        }
-    }
-
     /// Buckets need not be created, so only an empty result reveals a wrong name, prefix or cluster.
-    fn check_has_keys(&self, progress: &Progress) -> Result<(), CliError> {
+    fn check_has_keys(&self, progress: &Progress, zero: Option<DatabaseZero>) -> Result<(), CliError> {
         if progress.keys() > 0 || self.allow_empty {
             return Ok(());
         }
@@ -220,6 +216,11 @@ impl Export {
         }
         if let Some(bucket) = &self.bucket {
             finding += &format!(" in bucket {}", bucket.argument());
+            if zero == Some(DatabaseZero::Default) && bucket.as_ref() == DatabaseZero::Db0.bucket().as_bytes() {
+                return Err(CliError::Usage(format!("{finding}; Redis database 0 is the bucket `{DEFAULT_BUCKET}`")));
+            }
+        } else if zero == Some(DatabaseZero::Db0) {
+            finding += " (Redis database 0 is the bucket db0)";
         }
         if !is_standard(&self.output) && fs::metadata(&self.output).is_ok_and(|it| it.is_file() && it.len() > 0) {
             let reason = format!("not replaced, because the export {finding}; add --allow-empty if that is expected");

@@ -53,7 +53,7 @@ impl RdbExport<'_> {
         Box::pin(async move {
             let file_error = |error| CliError::Usage(describe_temporary_error(error));
             let mut encoder = Encoder::new(BufWriter::new(tempfile::tempfile().map_err(file_error)?), self.version);
-            let zero = self.database_zero().await?;
+            let zero = self.origin.database_zero().await?;
             let (libraries, mut snapshot) = self.open().await?;
             on_open();
             if let Some(node) = serving {
@@ -98,13 +98,6 @@ impl RdbExport<'_> {
             libraries::decode(stored.map_or(&[], |znode| &znode.data))?,
             Snapshot::open(backup, Gap::affects_keys).await?,
         ))
-    }
-
-    async fn database_zero(&self) -> Result<DatabaseZero, CliError> {
-        match &self.origin {
-            Origin::Cluster(client) => kv_admin::buckets::database_zero(client).await,
-            Origin::Backup(backup) => Ok(backup.manifest.database_zero()),
-        }
     }
 
     fn includes(&self, key: &Key, zero: DatabaseZero) -> bool {
