@@ -154,9 +154,9 @@ impl Plan {
         if self.has_databases {
             settings.buckets.insert("default".into(), databases::bucket());
         }
-        // Otherwise the clients ask for strict quorums themselves, where a plan needs them.
+        // In the other plans, the clients that need strict quorums ask for them.
         for bucket in settings.buckets.values_mut() {
-            bucket.resp_strict = false;
+            bucket.resp_strict = self.has_strict_database;
         }
         Options { settings, has_clock_drift: self.has_clock_drift(), is_supervised: self.exploration.is_some() }
     }

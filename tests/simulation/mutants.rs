@@ -133,6 +133,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::AwaitOnlyLiveNodes, &[7, 9]),
     (Mutant::SetBypassesQueue, &[0, 1, 2]),
     (Mutant::HedgeToFallback, &[0]),
+    (Mutant::SloppyByDefault, &[0]),
     (Mutant::SkipWriteBack, &[0]),
     (Mutant::StandInSkipsClaim, &[0]),
     (Mutant::StopWithoutHandover, &[3, 9, 10]),
@@ -480,6 +481,7 @@ fn ordering_plan(mutant: Mutant, seed: u64) -> Option<Plan> {
         Mutant::HedgeToFallback => {
             return Some(Plan { nodes: 4, ..Plan::redis_scenario(seed, scenarios::SLOW_PRIMARY, 100) });
         }
+        Mutant::SloppyByDefault => return Some(Plan::redis_strict_by_default(seed)),
         Mutant::SkipWriteBack => (scenarios::MINORITY_WRITE, 100),
         Mutant::StandInSkipsClaim => (scenarios::RIVAL_SET, 100),
         Mutant::IgnoreOtherWrites => (scenarios::SUPERSEDED_PROPOSAL, 100),

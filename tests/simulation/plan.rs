@@ -78,6 +78,8 @@ pub struct Plan {
     pub has_lasting_faults: bool,
     pub has_cluster_clients: bool,
     pub has_databases: bool,
+    /// Whether database 0 has `resp_strict`.
+    pub has_strict_database: bool,
     pub has_large_values: bool,
     pub has_indexes: bool,
     pub has_shared_pages: bool,
@@ -160,6 +162,7 @@ impl Plan {
             has_lasting_faults: false,
             has_cluster_clients: false,
             has_databases: false,
+            has_strict_database: false,
             has_large_values: false,
             has_indexes: false,
             has_shared_pages: false,

@@ -60,6 +60,8 @@ plans! {
     seeds_pass_with_transaction_messages: Plan::transaction_messages,
     /// Once the clocks agree again, the later of two writes with disjoint quorums wins.
     seeds_pass_with_stepping_clocks: Plan::stepping_clocks,
+    /// A database that is ordinary only by default refuses a write that a fallback would take.
+    seeds_pass_with_a_strict_database: Plan::redis_strict_by_default,
     /// Redis commands stay linearizable while timestamps fall.
     seeds_pass_with_redis_and_stepping_clocks: Plan::redis_with_stepping_clocks,
     /// Values neither expire early nor return, although clocks are skewed and jump.

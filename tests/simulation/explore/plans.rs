@@ -53,7 +53,7 @@ const RECORDED_SEEDS: u64 = 10_000;
 
 /// The names of everything that a seed may inject.
 pub fn labels() -> impl Iterator<Item = String> {
-    let faults = Kind::ALL.into_iter().chain(TRANSIENT_FAULTS).chain(Kind::DESTRUCTIVE);
+    let faults = Kind::ALL.into_iter().chain(TRANSIENT_FAULTS).chain(Kind::DESTRUCTIVE).chain([Kind::StepClocks]);
     let faults = faults.chain(NetworkFault::ALL.map(Kind::Network)).map(Kind::label);
     let losses = [Fault::Wipe, Fault::Rollback].map(|fault| format!("fault: {fault:?}"));
     let replication = [Deed::RaiseReplication, Deed::LowerReplication, Deed::TurnBackReplication];
@@ -123,6 +123,10 @@ impl Plan {
         if !is_destructive && rng.random_ratio(1, 3) {
             let fault = Kind::Network(pick(rng, &NetworkFault::ALL));
             plan.temper.faults.extend(vec![fault; plan.temper.faults.len()]);
+        }
+        // A short grace period assumes clocks that stay close.
+        if !is_destructive && seed % 3 == 0 && seed >= RECORDED_SEEDS && plan.grace_ms.is_none() {
+            plan.temper.faults.extend(vec![Kind::StepClocks; plan.temper.faults.len()]);
         }
         match seed % 20 {
             8 | 9 => plan.with_large_values(),

@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::Settings;
-use super::scenarios::Scenario;
+use super::scenarios::{self, Scenario};
 use crate::nemesis::{Bursts, Kind};
 use crate::plan::Plan;
 
@@ -60,6 +60,11 @@ impl Plan {
         plan.temper.faults.retain(|kind| *kind != Kind::SetClock);
         plan.temper.faults.extend(vec![Kind::StepClocks; plan.temper.faults.len()]);
         Plan { seed, ..plan }
+    }
+
+    /// Database 0 is ordinary although nobody has chosen that, so its commands must be strict without asking.
+    pub fn redis_strict_by_default(seed: u64) -> Plan {
+        Plan { nodes: 4, has_strict_database: true, ..Plan::redis_scenario(seed, scenarios::WRITE_TO_FALLBACK, 50) }
     }
 
     /// A scripted schedule without other faults. Leases outlast its partitions.

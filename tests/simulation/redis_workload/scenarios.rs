@@ -55,6 +55,15 @@ pub const MINORITY_WRITE: Scenario = &[
 pub const SLOW_PRIMARY: Scenario =
     &[(0, Cut(B, C)), (2000, Latency(A, B, 150)), (3500, Send(A, "", &["SET 1"])), (3560, Send(B, "", &["GET"]))];
 
+/// A reaches no other primary, but a fourth node as a fallback. No client asks for strict quorums.
+pub const WRITE_TO_FALLBACK: Scenario = &[
+    (1500, Send(A, "", &["SET 1"])),
+    (2000, Cut(A, B)),
+    (2000, Cut(A, C)),
+    (6000, Send(A, "", &["SET 2"])),
+    (8500, Send(B, "", &["GET", "SETNX 3", "GET"])),
+];
+
 /// Two conditional writes wait for the same round.
 pub const SHARED_ROUND: Scenario = &[
     (0, Latency(A, B, 20)),
