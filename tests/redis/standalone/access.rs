@@ -138,6 +138,21 @@ async fn a_blocked_client_gets_nothing_after_its_revocation() {
 }
 
 #[tokio::test]
+async fn without_the_directive_a_restart_undoes_config_set_requirepass_but_no_rule() {
+    let mut server = Server::new();
+    server.start("").await.expect("CONFIG SET requirepass first", "OK").await;
+    Redis::connect(&server.address).await.expect("GET a", "-NOAUTH").await;
+    let mut redis = server.start("").await;
+    redis.expect("GET a", "nil").await;
+    assert!(!server.log().contains("the default user has rules"), "{}", server.log());
+
+    redis.expect("CONFIG SET requirepass first; ACL SETUSER default resetpass >second", "OK").await;
+    let mut redis = server.start("").await;
+    redis.expect("GET a", "-NOAUTH").await;
+    redis.expect("AUTH second", "OK").await;
+}
+
+#[tokio::test]
 async fn a_restart_in_a_cluster_undoes_no_revocation() {
     let options = "--databases 1 --requirepass first --user old on nopass --user app on >leaked";
     let (mut servers, restarts) = grow(options, "").await;

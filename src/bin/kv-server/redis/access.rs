@@ -100,11 +100,12 @@ pub fn settings(options: &super::Options, directory: &Arc<Directory>) -> Setting
     // `configure` reports the error.
     let users = options.access.definitions(&parser).unwrap_or_default();
     let own = options.access.clone();
+    let on_password_set = Some(users::password_recorder(directory.clone()));
     let directory = directory.clone();
     let record = move || {
         if let Ok(definitions) = own.definitions(&parser) {
             Applied::of(&definitions, &parser).write(&directory);
         }
     };
-    Settings { users, on_file_applied: Some(Arc::new(record)), ..options.access.settings.clone() }
+    Settings { users, on_file_applied: Some(Arc::new(record)), on_password_set, ..options.access.settings.clone() }
 }

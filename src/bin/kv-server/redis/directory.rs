@@ -11,6 +11,7 @@
 //! | `loading` | exists from before a new store starts until its dump is loaded |
 //! | `replaced`, `replaced.2`, ... | the stores that a later load has replaced |
 //! | `maxmemory`, `notify-keyspace-events`, `users` | the directives that were last applied to the cluster |
+//! | `requirepass` | a digest of the password that `CONFIG SET` has set since the last start |
 //! | `maxmemory-agreed` | the last directives that were also the cluster's limit |
 
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};

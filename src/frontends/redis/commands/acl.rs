@@ -69,6 +69,7 @@ fn set_password(session: &Session, value: &str) -> CommandResult<Change> {
             users.set_acl_user(DEFAULT_USER, AclUser { passwords: passwords.clone(), ..user });
             Ok(())
         };
+        client.announce_password(passwords.clone()).await;
         client.change_users("set the password of user default", &change).await
     }))
 }

@@ -30,7 +30,11 @@ pub struct Settings {
     pub users: Definitions,
     /// Called once `ACL LOAD` or `ACL SAVE` has made the cluster's users and the file agree. It blocks.
     pub on_file_applied: Option<Arc<dyn Fn() + Send + Sync>>,
+    /// Called before `CONFIG SET requirepass` stores these passwords. It blocks.
+    pub on_password_set: Option<PasswordListener>,
 }
+
+pub type PasswordListener = Arc<dyn Fn(&Passwords) + Send + Sync>;
 
 /// The result of `rename-command`: each changed name in lower case, with the command that it now stands for.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

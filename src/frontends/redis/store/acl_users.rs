@@ -131,6 +131,13 @@ impl Client {
         }
     }
 
+    /// Tells `kv-server redis` of a `CONFIG SET requirepass`, which its next start undoes.
+    pub async fn announce_password(&self, passwords: Passwords) {
+        if let Some(notify) = self.channel.shared.acl_settings().on_password_set.clone() {
+            self.workers().run(move || notify(&passwords)).await;
+        }
+    }
+
     /// Like [`Client::change_users`], for a change after which the users agree with the ACL file.
     pub async fn apply_acl_file(
         &self,

@@ -4,8 +4,11 @@
 //! these no longer define. Users that were created in another way stay. A node of a cluster stores only what has
 //! changed in its files, and only where the cluster has made no other change, because its restart would otherwise undo
 //! a revocation on all nodes.
+//!
+//! A single node also undoes `CONFIG SET requirepass`. Without the directive, a password from an ACL rule stays.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kv_core::access::Users;
@@ -15,7 +18,7 @@ use kv_core::msgpack;
 use kv_node::NodeHandle;
 use kv_node::redis::Feature;
 use kv_node::runtime::env::now;
-use kv_redis::acl::{Definitions, is_implied};
+use kv_redis::acl::Definitions;
 use kv_wire::tree::TreeFailure;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -34,6 +37,29 @@ const CONNECT_TIME: Duration = Duration::from_secs(10);
 /// The directory's file with the [`Applied`] definitions.
 pub const APPLIED: &str = "users";
 
+/// The directory's file with a digest of the passwords that `CONFIG SET requirepass` has set since the last start.
+const SET_PASSWORD: &str = "requirepass";
+
+pub fn password_recorder(directory: Arc<Directory>) -> Arc<dyn Fn(&Passwords) + Send + Sync> {
+    Arc::new(move |passwords| {
+        if let Err(error) = directory.write(SET_PASSWORD, &password_digest(passwords).to_string()) {
+            log::warn!("the new password may outlast the next start: {error}");
+        }
+    })
+}
+
+fn password_digest(passwords: &Passwords) -> u64 {
+    xxh3_64(&msgpack::encode(passwords))
+}
+
+/// Returns the default user to the directive, unless a rule has changed its passwords since `CONFIG SET`.
+fn undo_set_password(users: &mut Users, digest: &str) {
+    let Some(user) = users.acl_users().get(DEFAULT_USER).cloned() else { return };
+    if password_digest(&user.passwords).to_string() == digest {
+        users.set_acl_user(DEFAULT_USER, AclUser { passwords: Passwords::Configured, ..user });
+    }
+}
+
 /// Digests of what this node's files defined when they were last applied.
 #[derive(PartialEq, Default, Serialize, Deserialize)]
 pub struct Applied {
@@ -44,7 +70,7 @@ pub struct Applied {
 impl Applied {
     pub fn of(definitions: &Definitions, parser: &Parser) -> Applied {
         let users = definitions.iter().map(|(name, user)| (name.clone(), digest_of(user)));
-        Applied { users: users.collect(), password: xxh3_64(&msgpack::encode(&parser.configured)) }
+        Applied { users: users.collect(), password: password_digest(&parser.configured) }
     }
 
     /// `None` at the first start, and if the file is damaged.
@@ -72,7 +98,11 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
     let defined = Applied::of(&definitions, &parser);
     let applied = Applied::read(directory)?;
     let is_in_cluster = !options.join.is_empty() || node.ring.load().ring.members().len() > 1;
+    let set_password = directory.read(SET_PASSWORD)?.filter(|_| !is_in_cluster);
     let change = |users: &mut Users| {
+        if let Some(digest) = &set_password {
+            undo_set_password(users, digest);
+        }
         let scope = match &applied {
             _ if !is_in_cluster => Scope::All,
             Some(applied) => Scope::Changes { from: applied, to: &defined },
@@ -98,6 +128,7 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
         store(node, &change).await?;
     }
     defined.write(directory);
+    directory.remove(SET_PASSWORD)?;
     let differs = |(name, user): &(&String, &AclUser)| {
         !wanted.acl_users().get(*name).is_some_and(|stored| stored.has_same_rules(user))
     };
@@ -109,7 +140,10 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
             differing.join(", ")
         );
     }
-    let agrees = |user: &AclUser| user.passwords == parser.configured && is_implied(DEFAULT_USER, user, &parser);
+    let agrees = |user: &AclUser| {
+        let follows_directive = [&Passwords::Configured, &parser.configured].contains(&&user.passwords);
+        follows_directive && user.is_on && user.permissions.allows_everything()
+    };
     let has_other_rules = wanted.acl_users().get(DEFAULT_USER).is_some_and(|user| !agrees(user));
     if has_other_rules && !definitions.contains_key(DEFAULT_USER) {
         log::warn!("the default user has rules that this node's files lack; `kv-cli user remove default` resets it");
