@@ -125,7 +125,7 @@ impl Plan {
             plan.temper.faults.extend(vec![fault; plan.temper.faults.len()]);
         }
         // A short grace period assumes clocks that stay close.
-        if !is_destructive && seed % 3 == 0 && seed >= RECORDED_SEEDS && plan.grace_ms.is_none() {
+        if !is_destructive && seed.is_multiple_of(3) && seed >= RECORDED_SEEDS && plan.grace_ms.is_none() {
             plan.temper.faults.extend(vec![Kind::StepClocks; plan.temper.faults.len()]);
         }
         match seed % 20 {
