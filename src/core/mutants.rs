@@ -322,6 +322,15 @@ pub enum Mutant {
     /// Each database may use the whole `maxmemory`.
     #[cfg(feature = "mutants")]
     LimitEachDatabase,
+    /// Other requests use a key while it is being moved to another database.
+    #[cfg(feature = "mutants")]
+    MoveUnlockedSource,
+    /// A leader cancels an interrupted move without asking the destination for its receipt.
+    #[cfg(feature = "mutants")]
+    CancelWithoutReceipt,
+    /// A flush does not wait for the keys that are being moved to another database.
+    #[cfg(feature = "mutants")]
+    FlushLockedSource,
     /// A step that fails leaves its changes in the decoded pages that the steps of a batch share.
     #[cfg(feature = "mutants")]
     KeepChangesOfFailedStep,

@@ -24,6 +24,7 @@
 use futures_util::future::join_all;
 use kv_core::bucket::QuorumSize;
 use kv_core::key::Key;
+use kv_core::mutant;
 use kv_core::request::{Failure, Kind, Options};
 use kv_core::shard::Shard;
 use kv_core::version::Timestamp;
@@ -58,7 +59,9 @@ impl Transactions {
     async fn end_overdue(&self, Lock { transfer, version, .. }: Lock) -> Result<(), Failure> {
         let options = &Options { w: Some(QuorumSize::Quorum), ..Options::default() };
         let mut is_delivered = false;
-        if self.node().ring.load().buckets.is_transactional(&transfer.destination.bucket) {
+        if self.node().ring.load().buckets.is_transactional(&transfer.destination.bucket)
+            && !mutant!(CancelWithoutReceipt)
+        {
             let step = NativeStep::CancelTransfer(transfer.id);
             is_delivered = self.write_in_shard_of(&transfer.destination, &step, options).await?;
         }

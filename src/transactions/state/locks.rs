@@ -8,8 +8,8 @@ use bytes::Bytes;
 use foldhash::HashSet;
 use kv_core::collection::{PageError, PageResult};
 use kv_core::key::Key;
-use kv_core::msgpack;
 use kv_core::version::Timestamp;
+use kv_core::{msgpack, mutant};
 use serde::{Deserialize, Serialize};
 
 use super::abort::Abort;
@@ -66,6 +66,8 @@ pub(super) struct LockIndex {
     pub is_ignored: bool,
     /// Whether a lock has ended since the executor last ran the requests that wait.
     pub has_released: bool,
+    /// Whether a flush is among those requests. New transfers then wait too, or they could delay it for ever.
+    pub is_flush_waiting: bool,
     /// `None` while there is no lock.
     pub review_due_ms: Option<u64>,
 }
@@ -96,6 +98,9 @@ impl Layers {
 
     #[cold]
     pub(super) fn is_locked(&mut self, name: &Bytes) -> PageResult<bool> {
+        if mutant!(MoveUnlockedSource) {
+            return Ok(false);
+        }
         Ok(self.locks()?.iter().any(|lock| lock.transfer.source.name == *name))
     }
 }
@@ -108,7 +113,7 @@ impl Transaction {
         debug_assert!(stored.is_some(), "only an existing key is locked");
         let version = stored.map_or(0, |stored| stored.version);
         let mut locks = self.layers.lock().locks()?;
-        if locks.len() >= LOCKS_MAX {
+        if locks.len() >= LOCKS_MAX || self.layers.lock().speculation.locks.is_flush_waiting {
             return Err(Abort::Locked);
         }
         let term = self.layers.lock().term();
@@ -138,6 +143,11 @@ impl Transaction {
             return Ok(true);
         }
         let name = &transfer.source.name;
+        // A later transfer may have locked a newer value. Waiting for it could keep the leader from ending that one,
+        // because the leader ends no further locks until this step has replied.
+        if locks.iter().any(|lock| lock.transfer.source.name == *name && lock.version != version) {
+            return Ok(false);
+        }
         let stored = self.stored(name)?;
         // A resharding drops the locks. The version then proves that the destination has this very value.
         let is_same = position.is_some() || stored.as_ref().is_some_and(|stored| stored.version == version);
@@ -169,6 +179,17 @@ impl Transaction {
         let term = layers.term();
         let is_interrupted = |lock: &Lock| lock.transfer.deletes_source && lock.is_overdue(term, self.input.now_ms);
         if layers.locks()?.iter().any(is_interrupted) { Err(Abort::Locked) } else { Ok(()) }
+    }
+
+    /// Makes a flush wait for all transfers, whose keys could otherwise reach their destinations after its reply.
+    pub(super) fn await_transfers(&mut self) -> Result<(), Abort> {
+        let mut layers = self.layers.lock();
+        if layers.speculation.locks.review_due_ms.is_none() || layers.locks()?.is_empty() || mutant!(FlushLockedSource)
+        {
+            return Ok(());
+        }
+        layers.speculation.locks.is_flush_waiting = true;
+        Err(Abort::Locked)
     }
 
     /// Makes the index list exactly these locks, and returns the overdue ones. Call it between steps.

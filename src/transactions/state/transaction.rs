@@ -336,6 +336,7 @@ impl Transaction {
     /// Deletes all keys in constant time.
     pub fn flush(&mut self) -> Result<(), Abort> {
         self.use_all_slots()?;
+        self.await_transfers()?;
         // The batch must have the earlier writes, so that an archive can return to the state before the flush.
         self.require_stored_records()?;
         self.encode_all()?;

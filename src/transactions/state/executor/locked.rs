@@ -34,6 +34,8 @@ impl<R: Requester> Executor<R> {
     }
 
     fn requeue_locked_out(&mut self) {
+        // A flush that must still wait says so again, before the requests that came after it.
+        self.transaction.layers.lock().speculation.locks.is_flush_waiting = false;
         while let Some((_, job)) = self.locked_out.pop_last() {
             self.queue.push_front(job);
         }
