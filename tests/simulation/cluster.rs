@@ -82,7 +82,7 @@ impl Plan {
         if self.has_databases {
             config.node.resp.databases = databases::ALL;
         }
-        if self.has_cluster_clients || self.has_databases {
+        if self.has_cluster_clients || self.has_databases && databases::bucket(self.seed).transactions {
             config.cluster.buckets.insert("default".into(), Bucket::default().with_transactions(true));
         }
         let coordination = &mut config.cluster.coordination;
@@ -152,7 +152,7 @@ impl Plan {
             settings.buckets.insert("default".into(), cluster_clients::bucket());
         }
         if self.has_databases {
-            settings.buckets.insert("default".into(), databases::bucket());
+            settings.buckets.insert("default".into(), databases::bucket(self.seed));
         }
         // In the other plans, the clients that need strict quorums ask for them.
         for bucket in settings.buckets.values_mut() {

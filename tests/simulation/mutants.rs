@@ -70,6 +70,8 @@ const CLUSTER_CLIENTS: &[Mutant] =
 
 const DATABASES: &[Mutant] = &[Mutant::TrustUnusedDatabase, Mutant::LimitEachDatabase];
 
+const MOVES: &[Mutant] = &[Mutant::MoveUnlockedSource, Mutant::CancelWithoutReceipt, Mutant::FlushLockedSource];
+
 const LARGE_VALUES: &[Mutant] = &[Mutant::DropVisibleExtent, Mutant::ApplyDeltaToAnyBase, Mutant::KeepSimilarChunk];
 
 const INDEXES: &[Mutant] =
@@ -82,7 +84,7 @@ const ARCHIVE: &[Mutant] = &[Mutant::HideArchiveGap, Mutant::ArchiveUncommittedB
 const RESHARDING: &[Mutant] = &[Mutant::SkipReshardTail, Mutant::RetryInChild, Mutant::SwapWithoutCheck];
 
 fn is_explored(mutant: &Mutant) -> bool {
-    [EXPLORED, LASTING, CLUSTER_CLIENTS, DATABASES, LARGE_VALUES, INDEXES, SHARED_PAGES, ARCHIVE, RESHARDING]
+    [EXPLORED, LASTING, CLUSTER_CLIENTS, DATABASES, MOVES, LARGE_VALUES, INDEXES, SHARED_PAGES, ARCHIVE, RESHARDING]
         .concat()
         .contains(mutant)
 }
@@ -196,6 +198,9 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::CommitAfterPanic, &[0]),
     (Mutant::TrustUnusedDatabase, &[0]),
     (Mutant::LimitEachDatabase, &[0]),
+    (Mutant::MoveUnlockedSource, &[0]),
+    (Mutant::CancelWithoutReceipt, &[0]),
+    (Mutant::FlushLockedSource, &[0]),
     (Mutant::KeepChangesOfFailedStep, &[0]),
     (Mutant::SkipDirectWrite, &[0]),
     (Mutant::HideArchiveGap, &[1]),
@@ -212,7 +217,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     }
     match mutant {
         _ if CLUSTER_CLIENTS.contains(&mutant) => Plan::explore(40 * seed + 36),
-        _ if DATABASES.contains(&mutant) => Plan::explore(40 * seed + 10_032),
+        _ if DATABASES.contains(&mutant) || MOVES.contains(&mutant) => Plan::explore(40 * seed + 10_032),
         _ if INDEXES.contains(&mutant) => Plan::explore(20 * seed + 10_004),
         Mutant::KeepChangesOfFailedStep => Plan::explore(20 * seed + 10_000),
         Mutant::SkipDirectWrite => Plan::explore(40 * seed + 10_013),
@@ -644,6 +649,11 @@ fn exploration_catches_the_mutants_of_resharding() {
 #[test]
 fn exploration_catches_the_mutants_of_databases() {
     check_all(|mutant| DATABASES.contains(mutant));
+}
+
+#[test]
+fn exploration_catches_the_mutants_of_moves() {
+    check_all(|mutant| MOVES.contains(mutant));
 }
 
 #[test]

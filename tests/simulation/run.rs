@@ -22,7 +22,7 @@ use crate::explore::archive::Archive;
 use crate::explore::census::Census;
 use crate::explore::recovery::Recovery;
 use crate::explore::resharding::Resharder;
-use crate::explore::{cluster_clients, databases, durability, indexes, large_values, lasting, shared_pages};
+use crate::explore::{cluster_clients, databases, durability, indexes, large_values, lasting, moves, shared_pages};
 use crate::judge::{judge, wait_until_whole};
 use crate::machine::Machine;
 use crate::nemesis::{CLOCK_JUMP_MS, CLOCK_STEP_MS_MAX, Kind, LATENCY_MAX, LATENCY_MIN, Nemesis};
@@ -101,6 +101,7 @@ struct Stage {
     merging: Option<Rc<merge_workload::Workload>>,
     transactions: Option<Rc<transaction_workload::Workload>>,
     durability: Option<durability::Workload>,
+    moves: Option<moves::Workload>,
     archive: Option<Archive>,
     resharder: Option<Resharder>,
     census: Rc<Census>,
@@ -177,6 +178,7 @@ pub fn run(plan: Plan) -> Report {
         merging: merge_workload::Workload::new(&plan, recorder.clone()),
         transactions: transaction_workload::Workload::new(&plan, recorder.clone()),
         durability: durability::Workload::new(&cluster),
+        moves: plan.has_databases.then(|| moves::Workload::new(&plan, recorder.clone())),
         archive: plan.has_archive.then(|| Archive::new(plan.seed, plan.is_destructive(), recorder.clone())),
         resharder: plan.has_resharding.then(|| Resharder::new(&plan, recorder.clone())),
         census: cluster.census.clone(),
@@ -383,6 +385,7 @@ async fn run_workloads(stage: &Stage, host: u32) {
         stage.merging.clone().map(|workload| workload.run_host(host).boxed_local()),
         stage.transactions.clone().map(|workload| workload.run_host(host).boxed_local()),
         stage.durability.as_ref().map(|workload| durability(workload).boxed_local()),
+        stage.moves.as_ref().map(|workload| workload.run_host(host).boxed_local()),
     ];
     join_all(workloads.into_iter().flatten()).await;
 }
@@ -479,6 +482,11 @@ async fn judge_workloads(stage: &Stage) -> turmoil::Result {
     }
     if plan.has_cluster_clients && verdict.is_ok() {
         verdict = cluster_clients::finish(&client, &live()).await;
+    }
+    if let Some(moves) = &stage.moves
+        && verdict.is_ok()
+    {
+        verdict = moves.finish(&live()).await;
     }
     if plan.has_databases && verdict.is_ok() {
         verdict = databases::finish(&live()).await;

@@ -1,4 +1,5 @@
-//! Clients of databases that are created on demand and share `maxmemory`, as those of `kv-server redis` do.
+//! Clients of databases that are created on demand and share `maxmemory`, as those of `kv-server redis` do. In
+//! every other run they have the layout of a new cluster, where database 0 is `db0` and `default` is ordinary.
 //!
 //! During the faults, no node may take a database for unused after a write to it was acknowledged. Afterwards, a write
 //! to one database must evict the oldest keys of the others.
@@ -8,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use kv::core::id::NodeId;
 use kv_core::bucket::{BucketSettings, MemoryPolicy};
-use kv_test_support::resp::leaves;
+use kv_test_support::resp::{Redis, leaves};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::durability::KEY_PREFIX;
@@ -18,27 +19,47 @@ use crate::redis_clients::{FINAL_READ_ATTEMPTS, REPLY_TIMEOUT, RETRY_PAUSE};
 /// The other workloads use lower numbers.
 const FIRST: u32 = 16;
 const COUNT: u32 = 8;
-/// The last one is for the write that causes the eviction.
-pub const ALL: u32 = FIRST + COUNT + 1;
+/// Those of [`moves`](super::moves). `FIRST + COUNT` is for the write that causes the eviction.
+pub const FOR_MOVES: [u32; 3] = [0, FIRST + COUNT + 1, FIRST + COUNT + 2];
+pub const ALL: u32 = FIRST + COUNT + 3;
 /// The old keys that fit beside that write.
 const FITTING_KEYS: u32 = 54;
 
 /// The settings of the bucket `default`.
-pub fn bucket() -> BucketSettings {
+pub fn bucket(seed: u64) -> BucketSettings {
+    let layout = match seed % 80 {
+        32 => BucketSettings::default().with_transactions(true),
+        _ => BucketSettings::of_new_cluster(),
+    };
     BucketSettings {
-        transactions: true,
         databases_on_demand: ALL,
         maxmemory: Some(100_000),
         maxmemory_policy: MemoryPolicy::AllkeysLru,
-        ..BucketSettings::default()
+        ..layout
     }
 }
 
-/// Returns the first reply of a pipeline, or `None` after an error. `#` stands for the prefix of the keys.
-async fn send(node: NodeId, database: u32, lines: &str) -> Option<String> {
+/// Returns the last reply of a pipeline, or `None` after an error. `#` stands for the prefix of the keys.
+pub async fn send(node: NodeId, database: u32, lines: &str) -> Option<String> {
+    send_on(None, node, database, lines).await
+}
+
+/// Like [`send`], which connects only if `redis` is `None`.
+pub async fn send_on(mut redis: Option<Redis>, node: NodeId, database: u32, lines: &str) -> Option<String> {
     let lines = lines.replace('#', KEY_PREFIX);
-    let replies = timeout(REPLY_TIMEOUT, ask(&mut None, node, database, &lines)).await.ok()?.ok()?;
-    leaves(&replies[0]).pop()
+    let replies = timeout(REPLY_TIMEOUT, ask(&mut redis, node, database, &lines)).await.ok()?.ok()?;
+    leaves(replies.last()?).pop()
+}
+
+/// For a healthy cluster.
+pub async fn send_until_answered(nodes: &[NodeId], database: u32, lines: &str) -> Result<String, String> {
+    for _ in 0..FINAL_READ_ATTEMPTS {
+        if let Some(reply) = send(nodes[database as usize % nodes.len()], database, lines).await {
+            return Ok(reply);
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+    Err(format!("{lines} fails in database {database}"))
 }
 
 pub async fn run(nodes: u32, duration: Duration) -> Result<(), String> {
@@ -69,15 +90,7 @@ async fn create_and_read(nodes: u32, database: u32, end: Instant) -> Result<(), 
 }
 
 pub async fn finish(nodes: &[NodeId]) -> Result<(), String> {
-    let run = async |database: u32, lines: &str| {
-        for _ in 0..FINAL_READ_ATTEMPTS {
-            if let Some(reply) = send(nodes[database as usize % nodes.len()], database, lines).await {
-                return Ok(reply);
-            }
-            sleep(RETRY_PAUSE).await;
-        }
-        Err(format!("{lines} fails in database {database}"))
-    };
+    let run = async |database: u32, lines: &str| send_until_answered(nodes, database, lines).await;
     let old = FIRST..FIRST + COUNT;
     let fill = Vec::from_iter((0..10).map(|key| format!("SETRANGE #{key} 1100 x"))).join(";");
     for database in old.clone() {

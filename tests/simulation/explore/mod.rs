@@ -8,10 +8,10 @@
 //!    become healthy, and return every other acknowledged value.
 //! 4. One run in three ends with [`lasting`] faults, under which a healthy majority must serve its clients.
 //!
-//! One run in 40 has [`cluster_clients`] in place of the other Redis workloads, and another has [`databases`]. One in
-//! ten adds [`large_values`], another [`indexes`] and [`panics`], and a third [`shared_pages`]. A quarter of those kill
-//! a single node that does not fsync. Two runs in seven also have an [`archive`], and three in eleven a
-//! [`resharding`].
+//! One run in 40 has [`cluster_clients`] in place of the other Redis workloads, and another has [`databases`] and
+//! [`moves`] between them. One in ten adds [`large_values`], another [`indexes`] and [`panics`], and a third
+//! [`shared_pages`]. A quarter of those kill a single node that does not fsync. Two runs in seven also have an
+//! [`archive`], and three in eleven a [`resharding`].
 //!
 //! [`search`] runs fresh seeds in parallel. Any change to the nodes or the plans changes what a seed does in detail.
 
@@ -23,6 +23,7 @@ pub mod durability;
 pub mod indexes;
 pub mod large_values;
 pub mod lasting;
+pub mod moves;
 mod panics;
 mod plans;
 pub mod recovery;
