@@ -42,7 +42,7 @@ impl Bucket {
 
 const LIST_HELP: &str = "\
 Values in parentheses are built-in defaults. Buckets that are not listed use the properties of the bucket `default`,
-except that an unused Redis database is transactional. `kv-cli bucket get default` shows the properties of all databases.
+except that an unused Redis database is transactional. `kv-cli bucket get default` has the settings of all databases.
 Further columns, such as max_bytes, appear once a bucket sets them.
 
 Examples:

@@ -116,8 +116,8 @@ impl CurrentBuckets {
         let wanted = wanted.bucket();
         Err(refusal(format!(
             "Redis database 0 is the bucket {wanted} in the backup. In this cluster it is the bucket {own}, which has \
-             keys.\nTo add the backup's keys to it, use --bucket {wanted} --into {own}. To replace it for Redis clients, \
-             run `kv-cli bucket set default database_zero={wanted}` and restore again."
+             keys.\nTo add the backup's keys to it, use --bucket {wanted} --into {own}. To replace it for Redis \
+             clients, run `kv-cli bucket set default database_zero={wanted}` and restore again."
         )))
     }
 
