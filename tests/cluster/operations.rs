@@ -121,13 +121,12 @@ impl Drop for Script {
 
 #[tokio::test]
 async fn the_script_of_make_cluster_stops_all_with_one_ctrl_c() {
-    let buckets = "[buckets.db1]\ntransactions = true\n";
-    let cluster = Cluster::prepare(Setup { buckets, all_protocols: true, ..Setup::default() });
+    let cluster = Cluster::prepare(Setup { all_protocols: true, ..Setup::default() });
     let mut script = Script::start(&cluster);
     let servers = cluster.ids().into_iter().map(|id| (NodeId(id), cluster.address(id).to_string())).collect();
     kv::testing::wait_until_linked(&servers, std::time::Duration::from_secs(30)).await.unwrap();
     cluster.client().await.put("foo", "bar").w(3).await.unwrap();
-    let url = format!("for job queues: redis://{}/1", cluster.redis_addresses[&1]);
+    let url = format!("Redis clients connect to redis://{}", cluster.redis_addresses[&1]);
     until("the announcement", async || fs::read_to_string(cluster.path("script.log")).unwrap().find(&url)).await;
 
     script.signal(Signal::INT);

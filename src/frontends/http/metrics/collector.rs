@@ -141,7 +141,8 @@ impl Snapshot {
         for (bucket, ratio) in &self.fill_ratios {
             encode_gauge(family.encode_family(&[("bucket", escape(bucket))])?, *ratio)?;
         }
-        let help = "Transactions that used several hash slots, which a bucket with several shards would refuse.";
+        let help = "Transactions that used several hash slots, which a bucket with several shards would refuse. \
+                    Every replica reports the count of the whole bucket.";
         let mut family = encoder.encode_descriptor("kv_cross_slot_transactions", help, None, MetricType::Counter)?;
         for (bucket, count) in &self.cross_slot {
             let labels = [("bucket", escape(bucket.as_bytes()))];
@@ -254,7 +255,12 @@ impl Collector for Snapshot {
         for (name, help, count) in [
             ("kv_keyspace_hits", "Reads coordinated by this node that found a value.", hits),
             ("kv_keyspace_misses", "Reads coordinated by this node that found no value.", misses),
-            ("kv_expired_keys", "Keys whose expired values were dropped from this node.", self.stats.expired_keys()),
+            (
+                "kv_expired_keys",
+                "Keys whose expired values were dropped from this node, or that it expired as the leader of a transactional \
+                 bucket.",
+                self.stats.expired_keys(),
+            ),
             ("kv_contained_panics", "Internal errors that failed a request or a document.", containment::panics()),
             (
                 "kv_failed_requests",
