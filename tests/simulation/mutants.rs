@@ -196,7 +196,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::KeepDeletedCode, &[0]),
     (Mutant::DropMovedVector, &[0]),
     (Mutant::CommitAfterPanic, &[0]),
-    (Mutant::TrustUnusedDatabase, &[0]),
+    (Mutant::TrustUnusedDatabase, &[3]),
     (Mutant::LimitEachDatabase, &[0]),
     (Mutant::MoveUnlockedSource, &[0]),
     (Mutant::CancelWithoutReceipt, &[0]),
