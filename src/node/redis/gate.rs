@@ -10,6 +10,7 @@
 //! it stores anything else.
 
 use std::io;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
@@ -125,6 +126,8 @@ pub struct FeatureGate {
     is_unsaved: AtomicBool,
     changes: watch::Sender<Option<Feature>>,
     started: Moment,
+    /// When the node first connected to a peer.
+    first_link: OnceLock<Moment>,
 }
 
 impl FeatureGate {
@@ -145,6 +148,7 @@ impl FeatureGate {
             is_unsaved: false.into(),
             changes,
             started: now(),
+            first_link: OnceLock::new(),
         })
     }
 
@@ -218,6 +222,24 @@ impl FeatureGate {
                 std::future::pending().await
             }
         }
+    }
+
+    pub(crate) fn record_link(&self) {
+        self.first_link.get_or_init(now);
+    }
+
+    /// Whether the cluster has enabled the feature, which a new store learns only from its peers. `None` if the node
+    /// reaches none of them.
+    pub async fn await_decision(&self, feature: Feature) -> Option<bool> {
+        let began = now();
+        while !self.allows(feature) {
+            match self.first_link.get() {
+                Some(linked) if linked.elapsed() >= STARTUP_TIME => return Some(false),
+                None if began.elapsed() >= STARTUP_TIME => return None,
+                _ => tokio::time::sleep(POLL).await,
+            }
+        }
+        Some(true)
     }
 
     /// Gives a node that has just started the time to connect to its peers.

@@ -131,6 +131,7 @@ const ONCE_FAILED: &[u64] = &[
     30046,         // A zone missed its own updates, because a primary that could not reach it ordered them.
     1799157801643, // The harness counted a forgotten store that had returned from a snapshot as a healthy node.
     1799392103172, // A fast monotonic clock took a hybrid clock ahead of the wall clocks, so an older write won.
+    10352,         // A node that had just started moved a key without a lock, as if its peers were older.
 ];
 
 /// These failed with `KV_SIM_RESHARD`, and always reshard.

@@ -75,7 +75,7 @@ pub fn move_key(arguments: &mut Arguments, session: &Session) -> CommandResult<T
             Some(server) => Some(server.persistence.moves.read().await),
             None => None,
         };
-        let is_moved = if transfer::is_possible(&client, &source, &destination) {
+        let is_moved = if transfer::is_possible(&client, &source, &destination).await? {
             transfer::run(&client, source, destination, Existing::Keep, true).await?
         } else {
             held_move(&client, &source, &destination, Existing::Keep).await? == Some(true)
@@ -160,7 +160,7 @@ pub fn copy(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
         return Err(CommandError::other("source and destination objects are the same"));
     }
     Ok(Task::new(Scope::Keys(vec![source.clone(), destination.clone()]), async move {
-        if transfer::is_possible(&client, &source, &destination) {
+        if transfer::is_possible(&client, &source, &destination).await? {
             return Ok(Reply::Integer(transfer::run(&client, source, destination, existing, false).await?.into()));
         }
         let Some((value, _)) = read_whole(&client, &source).await? else { return Ok(Reply::Integer(0)) };

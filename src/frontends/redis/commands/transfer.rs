@@ -56,10 +56,15 @@ enum Arrival {
 }
 
 /// Whether the source can be locked.
-pub(super) fn is_possible(client: &Client, source: &Key, destination: &Key) -> bool {
-    source.bucket != destination.bucket
-        && is_transactional(client, source)
-        && client.node().redis.gate.allows(Feature::Version10)
+pub(super) async fn is_possible(client: &Client, source: &Key, destination: &Key) -> CommandResult<bool> {
+    if source.bucket == destination.bucket || !is_transactional(client, source) {
+        return Ok(false);
+    }
+    // A node that has just started must not take its peers for older ones, and move the key without a lock.
+    match client.node().redis.gate.await_decision(Feature::Version10).await {
+        Some(is_enabled) => Ok(is_enabled),
+        None => Err(CommandError::Coded("TRYAGAIN this node has not reached a peer yet; nothing was written".into())),
+    }
 }
 
 fn is_transactional(client: &Client, key: &Key) -> bool {

@@ -111,6 +111,9 @@ impl ConnectionPool {
     /// Enables what every peer is known to support. Tells all peers if that is news, and else `connected`.
     fn update_feature_gate(&self, connected: Option<StoreId>) {
         let Some(gate) = self.redis.as_ref().map(|redis| &redis.gate) else { return };
+        if connected.is_some() {
+            gate.record_link();
+        }
         let oldest = self.peers.values().map(|peer| peer.version).min().unwrap_or(u16::MAX);
         let is_news = Feature::of(oldest).is_some_and(|feature| gate.enable(feature));
         let Some(feature) = gate.newest() else { return };
