@@ -50,7 +50,7 @@ fn check_prints_ok_and_a_summary() {
          create the cluster if none exists. A node that is down for 30m is removed automatically. By default n=3 r=2 \
          w=2 pr=0 pw=0: a write is acknowledged when 2 of 3 replicas have stored it, and a read when 2 have answered; \
          there are no spare nodes to act as fallbacks; a read sees every write acknowledged before it (r + w > n); \
-         concurrent writes with a causal context are kept as siblings. One other bucket has its own properties.\n"
+         concurrent writes with a causal context are kept as siblings.\n"
     );
 }
 

@@ -184,10 +184,10 @@ mod tests {
 
     #[test]
     fn highest_common_version_wins() {
-        assert_eq!(hello(1, 10).agree("c"), Ok(9));
+        assert_eq!(hello(1, 11).agree("c"), Ok(10));
         assert_eq!(hello(1, 1).agree("c"), Ok(1));
-        assert_eq!(hello(10, 11).agree("c"), Err(Refusal::Version { oldest: 1, newest: 9 }));
-        assert_eq!(hello(0, 0).agree("c"), Err(Refusal::Version { oldest: 1, newest: 9 }));
+        assert_eq!(hello(11, 12).agree("c"), Err(Refusal::Version { oldest: 1, newest: 10 }));
+        assert_eq!(hello(0, 0).agree("c"), Err(Refusal::Version { oldest: 1, newest: 10 }));
     }
 
     #[test]

@@ -181,6 +181,7 @@ async fn buckets_are_listed_set_and_shown() {
             ["conflict", "siblings", "default"],
             ["blind_write", "supersede", "default"],
             ["resp_siblings", "error", "default"],
+            ["resp_strict", "true", "default"],
             ["collections", "atomic", "default"],
             ["transactions", "false", "default"],
             ["shards", "1", "default"],
@@ -194,7 +195,7 @@ async fn buckets_are_listed_set_and_shown() {
     );
     let list = cli(&cluster, &["bucket", "list"]).await;
     let carts = stdout(&list).lines().find(|line| line.starts_with("carts")).unwrap();
-    assert_eq!(carts.split_whitespace().collect::<Vec<_>>()[1..6], ["2", "one", "all", "(0)", "(0)"]);
+    assert_eq!(carts.split_whitespace().collect::<Vec<_>>()[1..7], ["-", "2", "one", "all", "(0)", "(0)"]);
     let other = cli(&cluster, &["bucket", "get", "other"]).await;
     assert!(stdout(&other).starts_with("bucket other has no properties of its own"), "{other:?}");
     let shown = document(&cli(&cluster, &["bucket", "get", "carts", "--json"]).await);

@@ -7,7 +7,7 @@ use super::*;
 const REFERENCE: &str = include_str!("../../../config/reference.toml");
 
 /// Shown as comments, because they have no default: each of their values is a choice.
-const CHOICES: [&str; 2] = ["transactional_databases", "buckets.default.transactions"];
+const CHOICES: [&str; 2] = ["buckets.default.transactions", "transactional_databases"];
 
 /// The cluster file and the node file.
 fn halves() -> (&'static str, &'static str) {
@@ -133,7 +133,9 @@ fn each_number_is_read_into_its_own_field() {
         let Some((key, value)) = line.split(" #").next().and_then(|line| line.split_once(" = ")) else { continue };
         let Ok(number) = value.parse::<u64>() else { continue };
         let change = |half: &str, first: usize| -> String {
-            let changed = format!("{key} = {}", number + 1);
+            // That default is also the highest value.
+            let other = if key == "databases_on_demand" { number - 1 } else { number + 1 };
+            let changed = format!("{key} = {other}");
             half.lines()
                 .enumerate()
                 .map(|(j, line)| if first + j == i { &changed } else { line })

@@ -104,7 +104,14 @@ async fn a_database_of_the_previous_release_refuses_what_is_not_atomic() {
     redis.expect(TRANSFER, REFUSED).await;
     redis.expect("MULTI; FLUSHDB; SET checking 1; EXEC", REFUSED).await;
     redis.expect("MULTI; MGET checking savings; EXEC", REFUSED).await;
-    for command in ["RENAME checking other", "MSETNX a 1 b 2", "SUNION a b", "BLMOVE a b LEFT LEFT 0", "BLPOP a b 0"] {
+    for command in [
+        "RENAME checking other",
+        "MSETNX a 1 b 2",
+        "SUNION a b",
+        "MOVE checking 1",
+        "BLMOVE a b LEFT LEFT 0",
+        "BLPOP a b 0",
+    ] {
         redis.expect(command, "-ERR this database cannot use several keys atomically").await;
     }
     redis.expect("MGET checking savings", "[100, 0]").await;

@@ -257,8 +257,8 @@ impl Collector for Snapshot {
             ("kv_keyspace_misses", "Reads coordinated by this node that found no value.", misses),
             (
                 "kv_expired_keys",
-                "Keys whose expired values were dropped from this node, or that it expired as the leader of a transactional \
-                 bucket.",
+                "Keys whose expired values were dropped from this node, or that it expired as the leader of a \
+                 transactional bucket.",
                 self.stats.expired_keys(),
             ),
             ("kv_contained_panics", "Internal errors that failed a request or a document.", containment::panics()),

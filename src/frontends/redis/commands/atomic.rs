@@ -13,7 +13,7 @@ use kv_core::listing::Cursor;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::{Abort, Settings, StoredRecord, Transaction};
 
-use super::cross_key::{Existing, parse_copy};
+use super::copying::{Existing, parse_copy};
 use super::keyspace::parse_flush;
 use super::lcs::{Comparison, NOT_STRINGS};
 use super::scan::ScanOptions;

@@ -9,40 +9,16 @@ use kv_core::access::Right;
 use kv_core::key::Key;
 use kv_core::request::{Change, Condition, Failure, Lifetime, Operation, Value};
 use kv_resp::Reply;
-use serde::{Deserialize, Serialize};
 
 use super::connection::parse_database;
+use super::copying::{Existing, Stored, has_leader, parse_copy, write_copy};
 use super::task::{Scope, Task};
 use super::transfer;
 use crate::arguments::Arguments;
-use crate::error::{CommandError, CommandResult};
-use crate::semantics::transfer::{Dump, restore_arguments};
+use crate::error::{CommandError, CommandResult, not_atomic};
+use crate::semantics::transfer::Dump;
 use crate::session::Session;
-use crate::store::program::Program;
 use crate::store::{Client, RequestOrder, Retries, bucket_of};
-
-/// What to do if the destination exists.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Existing {
-    Replace,
-    Keep,
-}
-
-/// A key's whole value.
-#[derive(Serialize, Deserialize)]
-pub(super) enum Stored {
-    String(Value),
-    Collection(Dump),
-}
-
-impl Stored {
-    pub fn bytes(&self) -> usize {
-        match self {
-            Stored::String(value) => value.bytes.len(),
-            Stored::Collection(dump) => dump.contents.len(),
-        }
-    }
-}
 
 /// Holds the source, so that no write falls between the copy and the delete. Writes the destination first, so that no
 /// failure loses the value.
@@ -70,6 +46,7 @@ pub fn move_key(arguments: &mut Arguments, session: &Session) -> CommandResult<T
     if source == destination {
         return Err(CommandError::other("source and destination objects are the same"));
     }
+    refuse_strict_databases(&client, [&source, &destination])?;
     Ok(Task::new(Scope::Keys(vec![source.clone(), destination.clone()]), async move {
         let _between_snapshots = match &client.channel.shared.standalone {
             Some(server) => Some(server.persistence.moves.read().await),
@@ -84,20 +61,26 @@ pub fn move_key(arguments: &mut Arguments, session: &Session) -> CommandResult<T
     }))
 }
 
+/// Only a move between two transactional databases is atomic.
+fn refuse_strict_databases(client: &Client, keys: [&Key; 2]) -> CommandResult<()> {
+    match keys.into_iter().find(|key| client.node().is_strict_database(&key.bucket)) {
+        Some(key) => Err(not_atomic(&key.bucket)),
+        None => Ok(()),
+    }
+}
+
 async fn held_move(
     client: &Client,
     source: &Key,
     destination: &Key,
     existing: Existing,
 ) -> CommandResult<Option<bool>> {
-    // The keys of a transactional bucket have no queue to hold.
-    let has_queue = |key: &Key| !client.node().ring.load().buckets.is_transactional(&key.bucket);
     let run = async |client: &Client| move_value(client, source, destination, existing).await;
-    if !has_queue(source) {
+    if has_leader(client, source) {
         return run(client).await;
     }
     let held = async |client: &Client| client.holding(source, run).await;
-    if source < destination || !has_queue(destination) {
+    if source < destination || has_leader(client, destination) {
         held(client).await
     } else {
         client.holding(destination, held).await
@@ -130,22 +113,6 @@ async fn move_value(
     Err(Failure::OutcomeUnknown(format!("the new key was written, but deleting the old key failed: {cause}")).into())
 }
 
-/// The options of `COPY`.
-pub(super) fn parse_copy(
-    arguments: &mut Arguments,
-    parse_database: impl Fn(&mut Arguments) -> CommandResult<u32>,
-) -> CommandResult<(Existing, Option<u32>)> {
-    let (mut existing, mut database) = (Existing::Keep, None);
-    while let Some(option) = arguments.keyword() {
-        match &*option {
-            "REPLACE" => existing = Existing::Replace,
-            "DB" => database = Some(parse_database(arguments)?),
-            _ => return Err(CommandError::Syntax),
-        }
-    }
-    Ok((existing, database))
-}
-
 pub fn copy(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let client = session.client.clone();
     let [source, mut destination] = [arguments.bytes()?, arguments.bytes()?].map(|name| client.key(name.clone()));
@@ -159,6 +126,7 @@ pub fn copy(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
     if source == destination {
         return Err(CommandError::other("source and destination objects are the same"));
     }
+    refuse_strict_databases(&client, [&source, &destination])?;
     Ok(Task::new(Scope::Keys(vec![source.clone(), destination.clone()]), async move {
         if transfer::is_possible(&client, &source, &destination).await? {
             return Ok(Reply::Integer(transfer::run(&client, source, destination, existing, false).await?.into()));
@@ -185,35 +153,6 @@ async fn read_whole(client: &Client, key: &Key) -> CommandResult<Option<(Stored,
             return Err(CommandError::Coded("TRYAGAIN other clients keep replacing the key".into()));
         }
     }
-}
-
-/// Returns whether the value was written.
-pub(super) async fn write_copy(client: &Client, key: &Key, value: &Stored, existing: Existing) -> CommandResult<bool> {
-    if key.bucket != client.bucket && client.node().is_full(&key.bucket) {
-        return Err(CommandError::BucketFull);
-    }
-    match value {
-        Stored::String(value) => Ok(write_string(client, key, value, existing).await?),
-        Stored::Collection(Dump { contents, expires_ms }) => {
-            let arguments = restore_arguments(contents.clone(), *expires_ms, existing == Existing::Replace);
-            Ok(client.write_part(key, "kv.restore", arguments).await? == Reply::Integer(1))
-        }
-    }
-}
-
-async fn write_string(client: &Client, key: &Key, value: &Value, existing: Existing) -> Result<bool, Failure> {
-    let Value { bytes, metadata, expires_ms, .. } = value;
-    if existing == Existing::Replace {
-        return client.put(key, bytes, metadata.as_ref(), *expires_ms).await.map(|()| true);
-    }
-    // The TTL of `Change::Put` is relative and drifts in transit. `SET` keeps the exact time, but not the metadata.
-    if let (Some(at), None) = (expires_ms, metadata) {
-        let set = Program::Commands(vec![vec!["set".into(), bytes.clone(), "pxat".into(), at.to_string().into()]]);
-        return Ok(client.edit(key, &Condition::Absent, &set.to_change()?).await?.done);
-    }
-    let lifetime = expires_ms.map_or(Lifetime::Unlimited, |at| Lifetime::Ms(at.saturating_sub(client.now_ms())));
-    let put = Change::Put { value: bytes.clone(), metadata: metadata.clone(), lifetime };
-    Ok(client.edit(key, &Condition::Absent, &put).await?.done)
 }
 
 /// Deletes the version that `context` describes. A later write survives. Returns `false` if the key has changed.

@@ -9,6 +9,7 @@ pub mod clients;
 pub mod cluster;
 pub mod config;
 pub mod connection;
+pub mod copying;
 pub mod cross_key;
 pub mod functions;
 pub mod info;

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::atomic::{Database, KeyUse};
-use super::cross_key::{Existing, Stored, write_copy};
+use super::copying::{Existing, Stored, has_leader, write_copy};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::Record;
@@ -57,7 +57,7 @@ enum Arrival {
 
 /// Whether the source can be locked.
 pub(super) async fn is_possible(client: &Client, source: &Key, destination: &Key) -> CommandResult<bool> {
-    if source.bucket == destination.bucket || !is_transactional(client, source) {
+    if source.bucket == destination.bucket || !has_leader(client, source) {
         return Ok(false);
     }
     // A node that has just started must not take its peers for older ones, and move the key without a lock.
@@ -65,10 +65,6 @@ pub(super) async fn is_possible(client: &Client, source: &Key, destination: &Key
         Some(is_enabled) => Ok(is_enabled),
         None => Err(CommandError::Coded("TRYAGAIN this node has not reached a peer yet; nothing was written".into())),
     }
-}
-
-fn is_transactional(client: &Client, key: &Key) -> bool {
-    client.node().ring.load().buckets.is_transactional(&key.bucket)
 }
 
 /// Returns whether the destination was written. The source must be in the client's database.
@@ -107,7 +103,7 @@ async fn attempt(
 ) -> CommandResult<Option<Arrival>> {
     let all = Transactions::of(client.node())?;
     let shards = client.shards().count();
-    let has_receipt = is_transactional(client, &transfer.destination);
+    let has_receipt = has_leader(client, &transfer.destination);
 
     let lock = TransferStep::Lock { transfer: transfer.clone(), patience_ms };
     let Some(Source { value, version }) = submit(client, &transfer.source, lock).await? else { return Ok(None) };
