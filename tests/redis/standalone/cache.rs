@@ -348,3 +348,15 @@ async fn a_directive_switches_between_separate_limits_and_a_shared_one() {
     assert!(info_number(&mut redis, "used_memory").await < 9000);
     redis.expect("EXISTS a", "1").await;
 }
+
+#[tokio::test]
+async fn a_higher_limit_with_an_evicting_policy_evicts_no_key_that_fits() {
+    let mut server = Server::new();
+    let mut redis = server.start("--databases 1").await;
+    let value = "x".repeat(1000);
+    redis.pipeline(&Vec::from_iter((0..200).map(|key| format!("SET {key} {value}")))).await;
+    for _ in 0..20 {
+        redis.expect("CONFIG SET maxmemory 50kb maxmemory-policy noeviction", "OK").await;
+        redis.expect("CONFIG SET maxmemory 100mb maxmemory-policy allkeys-lru; DBSIZE", "200").await;
+    }
+}

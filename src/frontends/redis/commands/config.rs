@@ -88,8 +88,13 @@ pub fn set(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
         requested.insert(known.ok_or_else(|| not_settable(&name))?, value);
     }
     let mut changes = vec![];
-    // In this order, `maxmemory-policy` precedes `maxmemory`, which could otherwise evict under the old policy.
-    for (name, value) in requested.into_iter().rev() {
+    let mut requested = Vec::from_iter(requested);
+    // `maxmemory` precedes `maxmemory-policy` if it rises, and follows it otherwise. The other order would combine the
+    // lower limit with the wrong policy for a moment, and could evict keys that fit both before and after.
+    if !requested.iter().any(|(name, value)| memory::raises_limit(session, name, value)) {
+        requested.reverse();
+    }
+    for (name, value) in requested {
         let value = str::from_utf8(value).map_err(|_| invalid(name, "the value is not UTF-8"))?;
         if name == EVENTS {
             changes.push(set_events(session, value)?);

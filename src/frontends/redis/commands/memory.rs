@@ -41,6 +41,13 @@ impl Limit {
     }
 }
 
+/// Whether this argument of `CONFIG SET` raises or removes `maxmemory`.
+pub fn raises_limit(session: &Session, name: &str, value: &[u8]) -> bool {
+    let current = Limit::of(&session.client).max_bytes;
+    let new = str::from_utf8(value).ok().and_then(memory::parse_size);
+    name == LIMIT && current > 0 && new.is_some_and(|new| new == 0 || new > current)
+}
+
 fn set_limit(session: &Session, value: &str) -> CommandResult<Change> {
     let max_bytes = memory::parse_size(value).ok_or_else(|| invalid(LIMIT, "argument must be a memory value"))?;
     let is_current = max_bytes == Limit::of(&session.client).max_bytes;
