@@ -144,6 +144,10 @@ impl Directory {
     }
 
     pub fn publish_certificate(&self) -> Result<()> {
+        // An operator has copied this one from the cluster, after a start that was interrupted.
+        if self.admin_certificate().exists() {
+            return Ok(());
+        }
         rename_if_exists(&self.hidden_certificate(), &self.admin_certificate())
     }
 
