@@ -170,7 +170,8 @@ pub fn aborted(cause: &CommandError) -> CommandError {
 pub fn transactions_advice(bucket: &[u8]) -> String {
     format!(
         "a transactional bucket has no such limit: run `kv-cli bucket set {} transactions=true` while it is empty \
-         (FLUSHDB deletes its keys; the manual's page on export shows how to keep them)",
+         (FLUSHDB deletes its keys; the manual's page on export shows how to keep them), with collections=atomic and \
+         locality=cluster if it has other values",
         bucket.escape_ascii()
     )
 }

@@ -11,7 +11,7 @@ use kv_backup::manifest::Manifest;
 use kv_backup::metadata::Metadata;
 use kv_backup::place::Place;
 use kv_backup::restore::buckets::{self, read_target};
-use kv_backup::restore::{Names, Policy, Report, indexes, limits, metadata, objects};
+use kv_backup::restore::{Names, Policy, Report, indexes, limits, metadata, objects, refusal};
 use kv_backup::stored::StoredBackup;
 use kv_cli_runtime::{CliError, Exit, Interrupt, MAX_IN_FLIGHT, Name, Progress, count, is_transient, note, quoted};
 use kv_client::{Client, ClientError, Failure};
@@ -219,7 +219,19 @@ impl Restore {
         let target = self.into.as_ref().unwrap_or(source);
         let restore = BucketRestore { backup, source, target, skip_existing, drop_siblings };
         let client = connection.connect(None).await?;
-        note_if_mistaken(&client, self.into.as_ref()).await;
+        let was_database = backup.manifest.database_zero().database_of(source.as_ref()).is_some();
+        if self.into.is_some() {
+            note_if_mistaken(&client, self.into.as_ref()).await;
+        } else if was_database {
+            let zero = kv_admin::buckets::database_zero(&client).await?;
+            if zero.database_of(source.as_ref()).is_none() {
+                return Err(refusal(format!(
+                    "the bucket {source} is Redis database 0 in the backup, but not in this cluster.\nAdd --into {} for \
+                     Redis clients, or --into {source} to keep the name.",
+                    zero.bucket()
+                )));
+            }
+        }
         let mut interrupt = Interrupt::listen()?;
         let (settings, keys) = restore.prepare(&client, &mut interrupt).await?;
         // A new client knows the new bucket properties.
@@ -286,10 +298,12 @@ impl Restore {
             false if cluster.id == manifest.cluster_id => Policy::Keep,
             false => Policy::Fill,
         };
-        let plan = match self.data_only {
-            true => buckets::Plan::default(),
-            false => current.plan(client, backup, policy, interrupt).await?,
-        };
+        let mut plan = buckets::Plan::default();
+        if !self.data_only {
+            plan = current.plan(client, backup, policy, interrupt).await?;
+        } else if policy != Policy::Keep {
+            current.plan_database_zero(&mut plan, client, backup, interrupt).await?;
+        }
         check_buckets(backup, current.after(&plan), self.drop_siblings, interrupt).await?;
         plan.apply(client, &current, &mut report, interrupt).await?;
         match metadata {

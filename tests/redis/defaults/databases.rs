@@ -151,6 +151,26 @@ async fn a_restore_gives_redis_clients_the_database_0_of_the_backup() {
 }
 
 #[tokio::test]
+async fn a_restored_database_0_keeps_its_kind_and_its_notifications() {
+    let source = Nodes::start_single_transactional().await;
+    source.connect(1).await.expect("SET key restored", "OK").await;
+    cli(&source, "backup backup");
+    let restore = format!("restore {}", source.cluster.path("backup").display());
+    for options in ["", " --data-only"] {
+        let target = start(1).await;
+        target.connect(1).await.expect("CONFIG SET notify-keyspace-events Ex", "OK").await;
+        assert_reports(&target, &format!("{restore} --bucket default"), false, "Add --into db0");
+        cli(&target, "write native value");
+        assert_reports(&target, &format!("{restore}{options}"), false, "that bucket is ordinary and has keys");
+        cli(&target, "delete native");
+        cli(&target, &format!("{restore}{options}"));
+        let mut redis = target.connect(1).await;
+        redis.expect(&format!("{TWO_KEYS}; GET key"), "restored").await;
+        redis.expect("CONFIG GET notify-keyspace-events", "[notify-keyspace-events, xE]").await;
+    }
+}
+
+#[tokio::test]
 async fn a_restore_refuses_siblings_that_an_unused_database_would_not_keep() {
     let source = Nodes::start(1).await;
     cli(&source, "write cart apples --bucket db3 --sibling");

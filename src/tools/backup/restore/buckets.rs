@@ -81,15 +81,52 @@ impl CurrentBuckets {
         policy: Policy,
         interrupt: &mut Interrupt,
     ) -> Result<Plan, CliError> {
-        let zero = self.database_zero_for(client, backup, interrupt).await?;
         let mut plan = self.plan_properties(client, &backup.manifest, policy, interrupt).await?;
-        if zero != self.get(DEFAULT_BUCKET).database_zero {
-            let planned = plan.changes.pop_if(|(name, _)| name == DEFAULT_BUCKET).map(|(_, settings)| settings);
-            let default = planned.unwrap_or_else(|| self.get(DEFAULT_BUCKET));
-            plan.changes.push((DEFAULT_BUCKET.into(), BucketSettings { database_zero: zero, ..default }));
-            plan.adjustments.push(format!("Redis database 0 becomes the bucket {}, as in the backup", zero.bucket()));
+        // In the backup's own cluster, an operator has switched database 0 since.
+        if policy != Policy::Keep {
+            self.plan_database_zero(&mut plan, client, backup, interrupt).await?;
         }
         Ok(plan)
+    }
+
+    /// Adds the changes without which Redis clients would not find the backup's database 0 as it was.
+    pub async fn plan_database_zero(
+        &self,
+        plan: &mut Plan,
+        client: &Client,
+        backup: &StoredBackup,
+        interrupt: &mut Interrupt,
+    ) -> Result<(), CliError> {
+        let zero = self.database_zero_for(client, backup, interrupt).await?;
+        if zero == self.get(DEFAULT_BUCKET).database_zero {
+            return Ok(());
+        }
+        let name = zero.bucket();
+        let was_transactional = backup.manifest.buckets.get(name).is_some_and(|bucket| bucket.transactions);
+        let mut bucket = self.take_planned(plan, name);
+        if was_transactional && !bucket.transactions {
+            if !is_empty(client, name.as_bytes()).await? {
+                let own = self.get(DEFAULT_BUCKET).database_zero.bucket();
+                return Err(refusal(format!(
+                    "Redis database 0 is the transactional bucket {name} in the backup. In this cluster that bucket is \
+                     ordinary and has keys.\nRestore each database by itself, starting with --bucket {name} --into \
+                     {own}."
+                )));
+            }
+            bucket = bucket.with_transactions(true);
+        }
+        plan.changes.push((name.into(), bucket));
+        // `default` must still change last.
+        let default = self.take_planned(plan, DEFAULT_BUCKET);
+        plan.changes.push((DEFAULT_BUCKET.into(), BucketSettings { database_zero: zero, ..default }));
+        plan.adjustments.push(format!("Redis database 0 becomes the bucket {name}, as in the backup"));
+        Ok(())
+    }
+
+    /// The properties that a bucket has after the plan, from which its change is removed.
+    fn take_planned(&self, plan: &mut Plan, name: &str) -> BucketSettings {
+        let planned = plan.changes.extract_if(.., |(other, _)| other == name).next();
+        planned.map_or_else(|| self.get(name), |(_, settings)| settings)
     }
 
     /// The bucket that database 0 must be after the restore. Fails if that would hide keys from Redis clients.
@@ -116,8 +153,8 @@ impl CurrentBuckets {
         let wanted = wanted.bucket();
         Err(refusal(format!(
             "Redis database 0 is the bucket {wanted} in the backup. In this cluster it is the bucket {own}, which has \
-             keys.\nTo add the backup's keys to it, use --bucket {wanted} --into {own}. To replace it for Redis \
-             clients, run `kv-cli bucket set default database_zero={wanted}` and restore again."
+             keys.\nTo add the backup's keys to it, use --bucket {wanted} --into {own} --skip-existing. To \
+             replace it for Redis clients, run `kv-cli bucket set default database_zero={wanted}` and restore again."
         )))
     }
 
@@ -210,6 +247,8 @@ impl CurrentBuckets {
             fitted.databases_on_demand = current.databases_on_demand;
             fitted.database_zero = current.database_zero;
             fitted.resp_strict &= current.resp_strict;
+            // The databases that the restore creates must publish the events that the cluster's subscribers expect.
+            fitted.initial_keyspace_events = current.initial_keyspace_events.or(fitted.initial_keyspace_events);
             let is_current = self.settings.get(name) == Some(&fitted);
             if is_later {
                 plan.kept.extend((!is_current).then(|| name.clone()));
@@ -218,6 +257,7 @@ impl CurrentBuckets {
             for (property, wanted, value) in wanted.differences(&fitted) {
                 let reason = match property.name {
                     "transactions" | "databases_on_demand" | "database_zero" | "resp_strict" => continue,
+                    "initial_keyspace_events" => continue,
                     _ if !property.applies_to(&fitted) && fitted.transactions => "it is transactional",
                     _ if !property.applies_to(&fitted) => "it is not transactional",
                     "shards" => "the cluster has set that number",

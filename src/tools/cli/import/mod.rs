@@ -52,7 +52,7 @@ bucket evicts keys during the import.
 FILE can also be one or more RDB files of Redis or Valkey, which are checked before anything is written. A URL \
 redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] copies a running server, the primary of a Sentinel, or a whole Redis \
 Cluster. Use rediss:// for TLS. The password can also be in REDISCLI_AUTH. Without DATABASE, all databases are copied: \
-0 to the bucket default, 1 to db1, and so on. Keys that KV cannot store, such as module types, are listed on standard \
+each to the same number in KV. Keys that KV cannot store, such as module types, are listed on standard \
 error, and the exit code is 2. It is also 2 if the server evicts keys meanwhile or is a replica that is not in sync. \
 Function libraries, search indexes and very large collections need the admin permission.
 
