@@ -226,8 +226,8 @@ impl Restore {
             let zero = kv_admin::buckets::database_zero(&client).await?;
             if zero.database_of(source.as_ref()).is_none() {
                 return Err(refusal(format!(
-                    "the bucket {source} is Redis database 0 in the backup, but not in this cluster.\nAdd --into {} for \
-                     Redis clients, or --into {source} to keep the name.",
+                    "the bucket {source} is Redis database 0 in the backup, but not in this cluster.\nAdd --into {} \
+                     for Redis clients, or --into {source} to keep the name.",
                     zero.bucket()
                 )));
             }
