@@ -135,7 +135,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::AwaitOnlyLiveNodes, &[7, 9]),
     (Mutant::SetBypassesQueue, &[0, 1, 2]),
     (Mutant::HedgeToFallback, &[0]),
-    (Mutant::SloppyByDefault, &[0]),
+    (Mutant::SloppyByDefault, &[1, 2]),
     (Mutant::SkipWriteBack, &[0]),
     (Mutant::StandInSkipsClaim, &[0]),
     (Mutant::StopWithoutHandover, &[3, 9, 10]),

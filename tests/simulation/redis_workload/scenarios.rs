@@ -61,7 +61,8 @@ pub const WRITE_TO_FALLBACK: Scenario = &[
     (2000, Cut(A, B)),
     (2000, Cut(A, C)),
     (6000, Send(A, "", &["SET 2"])),
-    (8500, Send(B, "", &["GET", "SETNX 3", "GET"])),
+    // Before the fallback hands the write off.
+    (6020, Send(B, "", &["GET", "SETNX 3", "GET"])),
 ];
 
 /// Two conditional writes wait for the same round.
