@@ -25,7 +25,7 @@ const REVIEW_INTERVAL_MS: u64 = 100;
 /// One attempt to move or copy a key to another database.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Transfer {
-    /// Random.
+    /// Chosen at random, so that attempts on the same keys have different identifiers.
     pub id: u64,
     pub source: Key,
     pub destination: Key,

@@ -44,7 +44,8 @@ pub(super) fn parse_copy(
     arguments: &mut Arguments,
     parse_database: impl Fn(&mut Arguments) -> CommandResult<u32>,
 ) -> CommandResult<(Existing, Option<u32>)> {
-    let (mut existing, mut database) = (Existing::Keep, None);
+    let mut existing = Existing::Keep;
+    let mut database = None;
     while let Some(option) = arguments.keyword() {
         match &*option {
             "REPLACE" => existing = Existing::Replace,

@@ -52,8 +52,8 @@ fn execute(context: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mu
     let settings = transaction.settings.clone();
     let database = Database { settings, transaction, grants, denials, abort: None, protocol: None };
     let start = out.len();
-    let (mut step_run, mut progress) =
-        (StepRun { database, budget: None, subscriptions: None, scripts: 0 }, Progress::Done);
+    let mut step_run = StepRun { database, budget: None, subscriptions: None, scripts: 0 };
+    let mut progress = Progress::Done;
     match parse_step(step) {
         Some((kind @ (StepKind::Command | StepKind::Script), protocol, strings)) => {
             let reply = Forwarded::decode(kind, strings).and_then(|one| step_run.alone(one, protocol, &mut progress));
@@ -212,7 +212,8 @@ impl StepRun<'_> {
 
     /// As in Redis, a script that raises an error keeps its earlier writes. One that exceeds a limit has no effect.
     fn script(&mut self, call: &Call, inputs: Option<&ScriptInputs>, protocol: Protocol) -> CommandResult {
-        let (StepRun { database, budget, subscriptions, scripts }, mut arguments) = (self, call.arguments());
+        let StepRun { database, budget, subscriptions, scripts } = self;
+        let mut arguments = call.arguments();
         database.protocol = None;
         let position = std::mem::replace(scripts, *scripts + 1);
         if position == 0 {
