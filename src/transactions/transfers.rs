@@ -10,7 +10,7 @@
 //! No request sees the source between steps 1 and 3, so the whole transfer appears to happen at step 2. The Redis front
 //! end has the first two steps, because they need to know the types of values.
 //!
-//! If the origin fails, the lock becomes overdue, and the source's leader [`resolve`]s it. It asks the destination to
+//! If the origin fails, the lock becomes overdue, and the source's leader resolves it. It asks the destination to
 //! cancel the transfer, which records a receipt that refuses a late delivery, unless the value has arrived. Then it
 //! takes step 3 itself. Clocks decide only when that happens, never the outcome.
 //!
