@@ -1,5 +1,6 @@
 //! Real `redis-server` processes.
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::{fs, io};
 
@@ -43,6 +44,12 @@ impl RedisServer {
     /// Likewise for the program that an environment variable names.
     pub async fn start_named(variable: &str) -> Option<RedisServer> {
         RedisServer::run(&named_by(variable)?).await
+    }
+
+    /// Likewise, with an empty ACL file.
+    pub async fn start_with_acl_file(variable: &str, file: &Path) -> Option<RedisServer> {
+        fs::write(file, "").unwrap();
+        RedisServer::run_in(TempDir::new().unwrap(), &named_by(variable)?, &["--aclfile", file.to_str().unwrap()]).await
     }
 
     /// Likewise for a server that needs over a minute to load its data.

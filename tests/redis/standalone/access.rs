@@ -1,6 +1,7 @@
 //! Users and renamed commands of `kv-server redis`.
 
 mod comparison;
+mod foreign;
 
 use std::fs;
 

@@ -8,6 +8,7 @@ use kv_core::hash::HashMap;
 
 use super::command::{Access, Command, Flag};
 use super::definitions::GROUPS;
+use super::foreign::{is_foreign_category, is_foreign_command};
 use crate::store::acl::Renames;
 
 /// Those from `json` on belong to the modules of Redis.
@@ -49,19 +50,6 @@ const EXCEPTIONS: [(&str, &str); 14] = [
     ),
 ];
 
-/// The commands of Redis that KV may lack. Rules and `rename-command` may name them, so that Redis's files work. A
-/// trailing star matches any suffix.
-const OF_REDIS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget \
-    armset arnext arop arring arscan arseek arset bgrewriteaof bgsave client|pause client|unpause cluster|addslots \
-    cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports cluster|delslots cluster|delslotsrange \
-    cluster|failover cluster|flushslots cluster|forget cluster|links cluster|meet cluster|migration cluster|replicate \
-    cluster|reset cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|syncslots \
-    command|getkeysandflags config|rewrite debug failover hotkeys hotkeys|* lastsave latency latency|* lolwut \
-    memory|doctor memory|malloc-stats memory|purge memory|stats migrate module|load module|loadex module|unload \
-    pfdebug pfselftest psync replconf replicaof save script|debug sentinel|* slaveof swapdb sync trimslots \
-    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim cf.* cms.* \
-    ft.* tdigest.* topk.* ts.*";
-
 /// A command or subcommand, as ACL rules see it.
 pub struct Categorized {
     pub name: String,
@@ -98,16 +86,15 @@ pub fn commands_in(category: &str, renames: &Renames) -> impl Iterator<Item = &'
     commands.map(|command| command.name.as_str()).filter(|name| !renames.disables(name))
 }
 
-/// Whether a rule may name this command, `container|subcommand` or `@category`, in lower case.
+/// Whether a rule may name this command, `container|subcommand` or `@category`, in lower case. `name|help` is known if
+/// and only if the command has subcommands.
 pub fn is_known(name: &str) -> bool {
     if let Some(category) = name.strip_prefix('@') {
-        return is_among(CATEGORIES, category);
+        return is_among(CATEGORIES, category) || is_foreign_category(category);
     }
-    let matches = |known: &str| match known.strip_suffix('*') {
-        Some(prefix) => name.strip_prefix(prefix).is_some_and(|rest| !rest.contains('|')),
-        None => name == known,
-    };
-    categorized_index(name).is_some() || OF_REDIS.split(' ').any(matches)
+    // The search module has internal copies of its commands, which its shards send to each other.
+    let name = if name.starts_with("_ft.") { &name[1..] } else { name };
+    categorized_index(name).is_some() || is_foreign_command(name)
 }
 
 fn is_among(names: &str, name: &str) -> bool {
@@ -170,5 +157,34 @@ fn of_class(command: &Command, group: &str) -> &'static [&'static str] {
         Access::Cluster(_) => &["admin", "dangerous"],
         Access::Read => &["read"],
         Access::Write | Access::Update => &["write"],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_known;
+
+    #[test]
+    fn the_names_of_other_servers_are_known_and_typos_are_not() {
+        let known = "post host: stralgo restore-asking lmovem backup|seal acl|setrole phset @pathhash vadd cf.add \
+            ts.range timeseries.hello search.clusterset _ft.search _ft.cursor|read _ft.debug|dump_terms ft.config|set";
+        for name in known.split(' ') {
+            assert!(is_known(name), "{name}");
+        }
+        let typos = "flushal host _get ts.rang cf. ft.serch _ft.serch latency|lates sentinel|x backup| _ft.debug| \
+            _ft.debug|a|b @pathhas @ |help";
+        for name in typos.split(' ').chain([""]) {
+            assert!(!is_known(name), "{name}");
+        }
+    }
+
+    #[test]
+    fn only_containers_have_help() {
+        for name in ["client", "latency", "hotkeys", "himport", "bless", "ft.config", "_ft.cursor", "_ft.debug"] {
+            assert!(is_known(&format!("{name}|help")), "{name}");
+        }
+        for name in ["select", "debug", "stralgo", "ts.add", "ft.search", "_ft.search", "config|get", "backup|seal"] {
+            assert!(!is_known(&format!("{name}|help")), "{name}");
+        }
     }
 }

@@ -6,6 +6,7 @@ mod categories;
 mod collections;
 mod command;
 mod definitions;
+mod foreign;
 mod geo;
 mod hints;
 mod introspection;

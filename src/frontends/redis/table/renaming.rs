@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::categories::is_known;
+use super::categories::{categorized_index, is_known};
 use super::lookup::{Call, resolve, unknown_name};
 use crate::error::CommandResult;
 use crate::store::acl::Renames;
@@ -15,7 +15,9 @@ impl Renames {
         if new.is_empty() {
             return Ok(());
         }
-        if self.original(new).is_some() {
+        // A name that only other servers have, such as `backup`, may be free in the server that the line comes from.
+        let is_foreign = self.get(new.as_bytes()).is_none() && categorized_index(&new.to_ascii_lowercase()).is_none();
+        if !is_foreign && self.original(new).is_some() {
             return Err("a command has the new name already");
         }
         self.set(new, Some(original));
@@ -55,6 +57,8 @@ mod tests {
         let resolved = |line| renames.resolve(split(line)).ok().map(|call| call.command.name);
         let expected = [Some("strlen"), Some("get"), Some("del"), None, None, None];
         assert_eq!(["get k", "y k", "DEL k", "x k", "strlen k", "TTL k"].map(resolved), expected);
+        renames.add("bgsave", "backup").unwrap();
+        assert!(renames.add("save", "BACKUP").is_err());
         for (old, new) in [("ttl", "a"), ("nothing", ""), ("config|get", ""), ("@read", ""), ("set", "y")] {
             assert!(renames.clone().add(old, new).is_err(), "{old}");
         }
