@@ -33,6 +33,7 @@ pub mod election;
 #[cfg(test)]
 mod fixture;
 pub mod form;
+pub mod glob;
 pub mod group;
 pub mod hash;
 pub mod hint;

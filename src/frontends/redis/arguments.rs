@@ -121,6 +121,14 @@ pub fn weight(arguments: &[Bytes]) -> usize {
     arguments.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum()
 }
 
+pub fn check_pattern_length(bytes: usize) -> CommandResult<()> {
+    const PATTERN_BYTES_MAX: usize = 64 << 10;
+    if bytes > PATTERN_BYTES_MAX {
+        return Err(CommandError::other(format!("patterns are limited to {PATTERN_BYTES_MAX} bytes")));
+    }
+    Ok(())
+}
+
 /// An upper estimate of the memory that a parsed command keeps. Unlike [`weight`], it includes spare capacity and the
 /// allocator's rounding, which dominate when the words are short.
 pub fn memory(words: &[Bytes]) -> usize {

@@ -18,7 +18,6 @@ use kv_wire::boxed;
 use crate::commands::search::queries::run_in_all_shards;
 use crate::error::CommandError;
 use crate::execution::{DataPath, KeyStep, adds_data};
-pub use crate::semantics::glob::Pattern;
 use crate::store::group::decode_reply;
 use crate::store::program::{Script, ScriptCall, WireStep};
 use crate::store::{Channel, Client, Shared, unexpected_answer};

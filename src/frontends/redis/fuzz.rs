@@ -1,11 +1,11 @@
 //! What a Redis client sends, for `kv::fuzzing`: a byte that says how it arrives, then the stream.
 
 use bytes::{Bytes, BytesMut};
+use kv_core::glob::Pattern;
 use kv_resp::{Parser, ParserLimits, ProtocolError};
 use kv_resp::{Protocol, Reply};
 
 use super::arguments::Arguments;
-use super::semantics::glob::Pattern;
 
 /// Small enough to be reached.
 const LIMITS: ParserLimits = ParserLimits { arguments_max: 64, bytes_max: 1 << 13 };

@@ -8,7 +8,6 @@ use actix_web::{HttpResponse, web};
 use kv_core::collection::Collection;
 use kv_node::NodeHandle;
 use kv_node::runtime::env::now;
-use kv_redis::browse::Pattern;
 use kv_redis::collections::is_collection;
 use kv_wire::list::{ListRequest, Listed};
 use serde_json::json;

@@ -8,6 +8,7 @@ use kv_core::access::{Grants, Need, Right};
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::collection::{self, Kind};
 use kv_core::database::database_number;
+use kv_core::glob::Pattern;
 use kv_core::id::Partition;
 use kv_core::listing::Cursor;
 use kv_resp::{Protocol, Reply};
@@ -17,10 +18,9 @@ use super::copying::{Existing, parse_copy};
 use super::keyspace::parse_flush;
 use super::lcs::{Comparison, NOT_STRINGS};
 use super::scan::ScanOptions;
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, check_pattern_length};
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::events::overwrite_events;
-use crate::semantics::glob::{self, Pattern};
 use crate::semantics::{Entry, Record};
 use crate::store::ScanCursor;
 use crate::store::denials::Denials;
@@ -168,7 +168,7 @@ impl Database<'_> {
     }
 
     fn pattern(&self, text: &[u8]) -> CommandResult<Pattern> {
-        glob::check_length(text.len())?;
+        check_pattern_length(text.len())?;
         let pattern = Pattern::new(text);
         self.settings.limits.check_prefix(&self.settings.bucket, pattern.prefix())?;
         self.require(Need::Listing(&self.settings.bucket, pattern.prefix())).map(|()| pattern)

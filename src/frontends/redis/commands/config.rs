@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 use kv_core::bucket::PropertyChanges;
+use kv_core::glob::Pattern;
 use kv_core::request::{Failure, Kind, Options};
 use kv_node::NodeHandle;
 use kv_node::stats::workload::ENTRIES_MAX;
@@ -15,9 +16,8 @@ use kv_transactions::{Submission, Transactions};
 use super::parameter::{Change, Parameter, invalid, parse_between};
 use super::task::{Scope, Task};
 use super::{acl, memory, persistence, replication};
-use crate::arguments::{Arguments, weight};
+use crate::arguments::{Arguments, check_pattern_length, weight};
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
-use crate::semantics::glob::{self, Pattern};
 use crate::session::Session;
 use crate::store::group::{StepKind, put_words};
 use crate::store::memory::databases_in_use;
@@ -62,7 +62,7 @@ fn values(session: &Session, is_requested: impl Fn(&str) -> bool) -> BTreeMap<&'
 }
 
 pub fn get(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    glob::check_length(weight(arguments.rest()))?;
+    check_pattern_length(weight(arguments.rest()))?;
     let patterns: Vec<_> = arguments.rest().iter().map(|pattern| Pattern::new(&pattern.to_ascii_lowercase())).collect();
     let is_requested = |name: &str| patterns.iter().any(|pattern| pattern.matches(name.as_bytes()));
     let mut shown =

@@ -1,5 +1,6 @@
 //! `FUNCTION`. `FCALL` runs as a script.
 
+use kv_core::glob::Pattern;
 use kv_lua::{Function, Library};
 use kv_rdb::payload;
 use kv_resp::Reply;
@@ -7,10 +8,9 @@ use kv_wire::tree::FUNCTIONS_BYTES_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::task::{Scope, Task};
-use crate::arguments::{Arguments, Keyword};
+use crate::arguments::{Arguments, Keyword, check_pattern_length};
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote, script_error};
 use crate::semantics::dump::to_command_error;
-use crate::semantics::glob::{self, Pattern};
 use crate::session::Session;
 use crate::store::Client;
 use crate::store::functions::{change_libraries, too_large};
@@ -135,7 +135,7 @@ pub fn list(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
             "WITHCODE" if !with_code => with_code = true,
             "LIBRARYNAME" if pattern.is_none() => {
                 let given = arguments.optional().ok_or(CommandError::other("library name argument was not given"))?;
-                glob::check_length(given.len())?;
+                check_pattern_length(given.len())?;
                 pattern = Some(Pattern::new(&given.to_ascii_lowercase()));
             }
             _ => return Err(CommandError::other(format!("Unknown argument {}", quote(option, QUOTE_BYTES_MAX)))),

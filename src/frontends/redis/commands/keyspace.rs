@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use kv_core::access::{Need, Right};
 use kv_core::allowance::BYTES_PER_WORK_UNIT;
+use kv_core::glob::Pattern;
 use kv_core::id::Partition;
 use kv_core::listing::{Cursor, PAGE_KEYS_MAX};
 use kv_core::request::{Failure, Kind};
@@ -19,9 +20,8 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use super::task::{Scope, Task};
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, check_pattern_length};
 use crate::error::{CommandError, CommandResult};
-use crate::semantics::glob::{self, Pattern};
 use crate::session::Session;
 use crate::store::group::{StepKind, put_words};
 use crate::store::own_slots::SlotSet;
@@ -72,7 +72,7 @@ pub(super) async fn count_by_slot(client: &Client, slots: &SlotSet) -> CommandRe
 }
 
 pub(super) fn authorize_listing(client: &Client, pattern: &[u8]) -> CommandResult<()> {
-    glob::check_length(pattern.len())?;
+    check_pattern_length(pattern.len())?;
     Ok(client.caller.may(Need::Listing(&client.bucket, Pattern::new(pattern).prefix()))?)
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kv_core::access::Right;
+use kv_core::glob::Pattern;
 use kv_core::limits::Limits;
 use kv_node::redis::broker::{may_see, need};
 use kv_resp::Reply;
@@ -13,7 +14,6 @@ use super::task::{Scope, Task};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::pacer::Pacer;
-use crate::semantics::glob::Pattern;
 use crate::session::Session;
 use crate::store::Client;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::access::Right;
+use kv_core::glob::Pattern;
 use kv_core::topic_filter::prefix_slot;
 use kv_node::redis::RedisState;
 use kv_node::redis::broker::{Matcher, Subscription, need};
@@ -15,7 +16,6 @@ use kv_wire::peer::TopicKind;
 use crate::commands::pubsub::check_topic;
 use crate::error::{CommandError, CommandResult};
 use crate::pacer::Pacer;
-use crate::semantics::glob::Pattern;
 use crate::session::Session;
 
 const KINDS: [TopicKind; 3] = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard];

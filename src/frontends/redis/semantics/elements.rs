@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::collection::{Collection, Kind, Member, PageError};
+use kv_core::glob::Pattern;
 use kv_core::key::Key;
 use kv_core::version::Context;
 use kv_resp::Reply;
@@ -12,9 +13,8 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use super::entry::Entry;
-use super::glob::{self, Pattern};
 use super::scores;
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, check_pattern_length};
 use crate::error::{CommandError, CommandResult};
 
 /// A scan returns a collection of up to this many elements at once, as Redis does.
@@ -226,7 +226,7 @@ impl ScanOptions {
                 return Err(CommandError::Syntax);
             }
         }
-        glob::check_length(pattern.map_or(0, Bytes::len))?;
+        check_pattern_length(pattern.map_or(0, Bytes::len))?;
         Ok(ScanOptions { pattern: pattern.map(|pattern| Pattern::new(pattern)), count, omits_values })
     }
 }

@@ -15,7 +15,6 @@ pub mod expiry;
 pub mod field_expiry;
 pub mod field_updates;
 pub mod geo;
-pub mod glob;
 pub mod hashes;
 pub mod hyperloglog;
 pub mod increx;

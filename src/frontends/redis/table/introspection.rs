@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kv_core::glob::Pattern;
 use kv_resp::Reply;
 
 use super::categories::{CATEGORIZED, categorized_index, commands_in};
 use super::command::{Access, Command, Flag, Introspection};
 use super::definitions::{GROUPS, all};
 use super::lookup::{Call, find};
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, check_pattern_length};
 use crate::error::{CommandError, CommandResult};
-use crate::semantics::glob::{self, Pattern};
 use crate::store::acl::Renames;
 
 /// A description is about a hundred times the size of the name that requests it.
@@ -62,7 +62,7 @@ fn list(arguments: &[Bytes], renames: &Renames) -> CommandResult {
         }
         _ => return Err(CommandError::Syntax),
     };
-    glob::check_length(pattern.len())?;
+    check_pattern_length(pattern.len())?;
     let pattern = Pattern::new(pattern);
     let names = all().chain(all().flat_map(Command::subcommands)).map(|command| command.name);
     let names = names.filter(|name| !renames.disables(name));

@@ -2,10 +2,6 @@
 
 use bytes::Bytes;
 
-use crate::error::{CommandError, CommandResult};
-
-const PATTERN_BYTES_MAX: usize = 64 << 10;
-
 /// A compiled pattern. The cost of a match depends only on the text: it is at worst quadratic in its length.
 pub struct Pattern {
     tokens: Box<[Token]>,
@@ -24,13 +20,6 @@ enum Token {
 
 /// One bit for each byte value.
 type ByteSet = [u128; 2];
-
-pub fn check_length(bytes: usize) -> CommandResult<()> {
-    if bytes > PATTERN_BYTES_MAX {
-        return Err(CommandError::other(format!("patterns are limited to {PATTERN_BYTES_MAX} bytes")));
-    }
-    Ok(())
-}
 
 impl Pattern {
     pub fn new(mut source: &[u8]) -> Pattern {
