@@ -3,13 +3,14 @@
 use bytes::Bytes;
 
 /// A compiled pattern. The cost of a match depends only on the text: it is at worst quadratic in its length.
+#[derive(PartialEq, Eq, Debug)]
 pub struct Pattern {
     tokens: Box<[Token]>,
     classes: Box<[ByteSet]>,
     prefix: Bytes,
 }
 
-#[derive(PartialEq)]
+#[derive(PartialEq, Eq, Debug)]
 enum Token {
     Star,
     Any,
@@ -63,8 +64,9 @@ impl Pattern {
         text.len() * self.tokens.len().min(text.len())
     }
 
-    pub fn matches(&self, mut text: &[u8]) -> bool {
-        let mut tokens = &self.tokens[..];
+    pub fn matches(&self, text: &[u8]) -> bool {
+        let Some(mut text) = text.strip_prefix(&self.prefix[..]) else { return false };
+        let mut tokens = &self.tokens[self.prefix.len()..];
         // Only the last star ever needs to consume more.
         let mut backtrack: Option<(&[Token], &[u8])> = None;
         loop {

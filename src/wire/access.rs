@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use kv_core::access::acl::Passwords;
 use kv_core::access::{Digest, Grants, UserChange, Users};
 use kv_core::id::NodeId;
 use rand::{Rng, TryRngCore};
@@ -55,6 +56,12 @@ impl fmt::Debug for Secret {
 pub struct Login {
     pub user: String,
     pub secret: Secret,
+}
+
+/// What `requirepass` or `resp.password` stands for.
+#[doc(hidden)]
+pub fn passwords_of(password: Option<&str>) -> Passwords {
+    password.map_or(Passwords::Any, |password| Passwords::Listed(vec![Secret(password.into()).digest()]))
 }
 
 impl Login {

@@ -3,6 +3,9 @@
 use kv_core::limits::Limits;
 use serde::{Deserialize, Serialize};
 
+/// Among the commands of a node once every member can store selectors.
+pub const ACL_SELECTORS: &str = "acl|setuser|selectors";
+
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Capabilities {
     /// Redis commands in lower case. A subcommand is `container|name`.

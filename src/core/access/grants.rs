@@ -10,6 +10,8 @@ use crate::request::Operation;
 
 /// Names in messages are truncated to this length, because they are untrusted input.
 const SHOWN_BYTES_MAX: usize = 128;
+/// Grants treat channels as the keys of this bucket.
+const CHANNEL_BUCKET: &[u8] = b"redis-channels";
 
 /// A kind of permission.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -79,6 +81,14 @@ fn longer<'a>(one: &'a [u8], other: &'a [u8]) -> Option<&'a [u8]> {
     if one.starts_with(other) { Some(one) } else { other.starts_with(one).then_some(other) }
 }
 
+/// The parts of `prefixes` that lie within `within`, sorted and without overlaps.
+pub(super) fn disjoint_prefixes<'a>(prefixes: impl Iterator<Item = &'a [u8]>, within: &[u8]) -> Vec<Bytes> {
+    let mut prefixes = Vec::from_iter(prefixes.filter_map(|prefix| longer(prefix, within)));
+    prefixes.sort_unstable();
+    prefixes.dedup_by(|later, earlier| later.starts_with(earlier));
+    prefixes.into_iter().map(Bytes::copy_from_slice).collect()
+}
+
 impl fmt::Display for Scope {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match (&self.bucket, &self.prefix) {
@@ -128,9 +138,22 @@ pub enum Need<'a> {
     All(Right),
     /// `watch` or `admin` on the cluster, so that an administrator can follow the work that they start.
     Progress,
+    /// To be told the name of a key that the client has not named, as by tracking or a keyspace notification.
+    SeeName(&'a [u8], &'a [u8]),
+    /// To be shown another client's request on this key, as by `MONITOR`.
+    SeeValue(&'a [u8], &'a [u8]),
+    SeeAllValues,
+    /// To be told of a channel, or to receive its messages.
+    SeeChannel(&'a [u8]),
+    SeeAllChannels,
 }
 
 impl<'a> Need<'a> {
+    /// The permission to publish (`Write`) or to subscribe (`Read`) to a channel.
+    pub fn channel(right: Right, channel: &'a [u8]) -> Need<'a> {
+        Need::Key(right, CHANNEL_BUCKET, channel)
+    }
+
     pub fn key(right: Right, key: &'a Key) -> Need<'a> {
         Need::Key(right, &key.bucket, &key.name)
     }
@@ -171,6 +194,10 @@ impl fmt::Display for Need<'_> {
             Need::Properties(bucket) => write!(f, "anything in bucket {}", QuotedName(bucket)),
             Need::All(right) => write!(f, "{right} on the cluster"),
             Need::Progress => f.write_str("watch or admin on the cluster"),
+            Need::SeeName(bucket, name) | Need::SeeValue(bucket, name) => Need::Key(Right::Read, bucket, name).fmt(f),
+            Need::SeeAllValues => Need::All(Right::Read).fmt(f),
+            Need::SeeChannel(channel) => Need::channel(Right::Read, channel).fmt(f),
+            Need::SeeAllChannels => Need::Bucket(Right::Read, CHANNEL_BUCKET).fmt(f),
         }
     }
 }
@@ -193,16 +220,19 @@ impl Grants {
             }
             Need::All(right) => self.scopes(right).any(|scope| scope.covers(&Scope::default())),
             Need::Progress => self.meet(Need::All(Right::Watch)) || self.meet(Need::All(Right::Admin)),
+            Need::SeeName(bucket, name) | Need::SeeValue(bucket, name) => {
+                self.meet(Need::Key(Right::Read, bucket, name))
+            }
+            Need::SeeAllValues => self.meet(Need::All(Right::Read)),
+            Need::SeeChannel(channel) => self.meet(Need::channel(Right::Read, channel)),
+            Need::SeeAllChannels => self.meet(Need::Bucket(Right::Read, CHANNEL_BUCKET)),
         }
     }
 
     /// The readable key prefixes of `bucket` within `prefix`, sorted and disjoint.
     pub fn readable(&self, bucket: &[u8], prefix: &[u8]) -> Vec<Bytes> {
         let scopes = self.scopes(Right::Read).filter(|scope| scope.has_bucket(bucket));
-        let mut prefixes: Vec<&[u8]> = scopes.filter_map(|scope| longer(scope.beginning(), prefix)).collect();
-        prefixes.sort_unstable();
-        prefixes.dedup_by(|later, earlier| later.starts_with(earlier));
-        prefixes.into_iter().map(Bytes::copy_from_slice).collect()
+        disjoint_prefixes(scopes.map(Scope::beginning), prefix)
     }
 
     fn scopes(&self, right: Right) -> impl Iterator<Item = &Scope> {

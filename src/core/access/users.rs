@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
-use super::acl::AclUser;
+use super::acl::{AclUser, DEFAULT_USER};
 use super::{Denied, Grant, Grants, Right};
 use crate::sort::ColdSort;
 
@@ -112,7 +113,7 @@ impl Users {
     /// Applies a change and increments the version.
     pub fn changed(mut self, name: &str, change: &UserChange) -> Result<Users, BadChange> {
         match (change, self.by_name.get_mut(name)) {
-            _ if !is_name(name) => return Err(BadChange::Name),
+            (_, None) if !is_name(name) => return Err(BadChange::Name),
             (UserChange::Add(_), Some(_)) => return Err(BadChange::Exists),
             (UserChange::Add(secret), None) => {
                 self.by_name.insert(name.into(), User { secrets: Vec::from_iter(secret.clone()), ..User::default() });
@@ -137,6 +138,20 @@ impl Users {
     #[inline]
     pub fn acl_users(&self) -> &BTreeMap<String, AclUser> {
         &self.acl
+    }
+
+    /// The user of the clients that name none.
+    #[doc(hidden)]
+    #[inline]
+    pub fn default_user(&self) -> &AclUser {
+        static UNCHANGED: LazyLock<AclUser> = LazyLock::new(AclUser::unrestricted);
+        self.acl.get(DEFAULT_USER).unwrap_or_else(|| &UNCHANGED)
+    }
+
+    /// Whether a node of release 0.1.7 would lose some of the rules.
+    #[doc(hidden)]
+    pub fn needs_selectors_field(&self) -> bool {
+        self.acl.values().any(|user| user.permissions.needs_selectors_field())
     }
 
     /// Creates or replaces a user. Does not change the version.

@@ -41,6 +41,8 @@ pub enum ReplyUse {
     Kept,
     /// The call is a statement, so the script cannot depend on the value.
     Discarded,
+    /// For `redis.acl_check_cmd`: the command must not run. The reply is 1 if the user may run it, and otherwise 0.
+    PermissionOnly,
 }
 
 /// The SHA-1 of `data` in lowercase hexadecimal.

@@ -133,6 +133,8 @@ impl KeyClient {
     ) -> Result<Response, Failure> {
         let KeyClient { client, key } = self;
         client.require(if step.is_read_only() { &[Right::Read] } else { &[Right::Write, Right::Read] }, key)?;
+        // The leader could check the console's scripts only against key prefixes, and not against other patterns.
+        let client = &Client { caller: client.caller.for_authorized_command(), ..client.clone() };
         let words = before.map(Bytes::from).chain([key.name.clone()]).chain(after.iter().cloned());
         let mut request = pin!(DataPath::of(client).run_alone(client, key, &step, words));
         let replies = poll_fn(|cx| {

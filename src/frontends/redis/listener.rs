@@ -29,7 +29,6 @@ use tokio::time::timeout;
 use super::connection::{Connection, Input, LoadingSession, until_logged_in, until_served};
 use super::execution::Dispatcher;
 use super::session::Session;
-use super::store::acl_users::is_default_open;
 use super::store::profile::DEFAULT_USER;
 use super::store::standalone::Standalone;
 use super::store::statistics::{RATE_INTERVAL, Statistics};
@@ -219,10 +218,10 @@ impl Incoming {
     }
 
     fn is_refused_by_protected_mode(&self) -> bool {
-        let Frontend { guard, config, .. } = &self.frontend;
+        let guard = &self.frontend.guard;
         self.shared.standalone.as_ref().is_some_and(|standalone| standalone.is_protected)
             && !self.from.ip().to_canonical().is_loopback()
-            && is_default_open(&guard.current_users(), config.resp.password.as_deref())
+            && guard.is_default_open(&guard.current_users())
     }
 
     /// `None` if the connection ends before the node is ready, or before it authenticates to a locked node.

@@ -16,8 +16,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::store::{Channel, Client, bucket_of};
-use crate::store::acl::Renames;
-use crate::store::acl_users::is_default_open;
+use crate::store::acl::{DatabaseChoice, Renames};
 use crate::store::feeds::Tracking;
 
 /// `EXEC` works on a clone, which replaces the original only if the transaction runs.
@@ -131,6 +130,11 @@ impl Session {
         &self.client.caller
     }
 
+    #[inline]
+    pub fn database_choice(&self) -> DatabaseChoice {
+        DatabaseChoice { selected: self.database, count: self.node().config.node.resp.databases }
+    }
+
     pub fn select(&mut self, database: u32) {
         self.database = database;
         Arc::make_mut(&mut self.client).bucket = bucket_of(self.node(), database);
@@ -158,8 +162,8 @@ impl Session {
 
     /// Whether a client of this port is the default user without a password.
     pub fn is_default_open(&self) -> bool {
-        let password = self.node().config.node.resp.password.as_deref();
-        !self.caller().requires_user() && is_default_open(&self.node().guard.current_users(), password)
+        let guard = &self.node().guard;
+        !self.caller().requires_user() && guard.is_default_open(&guard.current_users())
     }
 
     pub fn renames(&self) -> &Renames {

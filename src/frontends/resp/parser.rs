@@ -141,6 +141,7 @@ impl Partial {
 #[derive(Clone, Copy)]
 pub struct PeekedCommand<'a> {
     pub name: &'a [u8],
+    pub first_argument: Option<&'a [u8]>,
     /// Including the name.
     pub words: usize,
     /// Its encoded size.
@@ -154,14 +155,19 @@ pub fn peek_command<'a>(input: &'a [u8], mut visit: impl FnMut(&'a [u8])) -> Opt
     let mut rest = input;
     let words = short_length(&mut rest, b'*')?;
     let mut name = None;
-    for _ in 0..words {
+    let mut first_argument = None;
+    for position in 0..words {
         let length = short_length(&mut rest, b'$')?;
         let word = rest.split_off(..length)?;
         rest = rest.strip_prefix(b"\r\n")?;
-        name.get_or_insert(word);
+        match position {
+            0 => name = Some(word),
+            1 => first_argument = Some(word),
+            _ => {}
+        }
         visit(word);
     }
-    Some(PeekedCommand { name: name?, words, bytes: input.len() - rest.len() })
+    Some(PeekedCommand { name: name?, first_argument, words, bytes: input.len() - rest.len() })
 }
 
 /// The usual case: a few arguments in canonical form, all of which have arrived. Also returns their encoded size.

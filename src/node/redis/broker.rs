@@ -8,7 +8,7 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kv_core::access::{Need, Right};
+use kv_core::access::Need;
 use kv_core::sync::lock;
 use kv_core::topic_filter::{Slot, channel_slot};
 use kv_wire::peer::TopicKind;
@@ -22,8 +22,6 @@ use crate::runtime::tasks;
 
 /// Each node publishes on this channel for its own Sentinel clients.
 pub(super) const SWITCH_CHANNEL: Bytes = Bytes::from_static(b"+switch-master");
-/// Channels are authorized as the keys of this bucket.
-const CHANNEL_BUCKET: &[u8] = b"redis-channels";
 /// The work of one slice, in comparisons of two bytes: less than a millisecond.
 const SLICE_COST_MAX: usize = 256 << 10;
 /// The work for a pattern besides its comparisons.
@@ -31,21 +29,12 @@ const VISIT_COST: usize = 64;
 /// The work for a message, and for each of its receivers.
 const SEND_COST: usize = 256;
 
-/// The permission to publish (`Write`) or to subscribe (`Read`) to a channel.
-pub fn need(right: Right, channel: &[u8]) -> Need<'_> {
-    Need::Key(right, CHANNEL_BUCKET, channel)
-}
-
 /// Whether a user may see a message, or without a payload, the name of its channel. A keyspace notification also needs
 /// the permission to read its key.
 pub fn may_see(caller: &Caller, channel: &[u8], payload: Option<&[u8]>) -> bool {
-    if caller.is_denied_channel(channel) {
-        return false;
-    }
-    caller.is_unrestricted()
-        || caller.could(need(Right::Read, channel))
-            && notified_key(caller, channel, payload)
-                .is_none_or(|(bucket, name)| caller.could(Need::Key(Right::Read, &bucket, name)))
+    caller.could(Need::SeeChannel(channel))
+        && notified_key(caller, channel, payload)
+            .is_none_or(|(bucket, name)| caller.could(Need::SeeName(&bucket, name)))
 }
 
 /// The bucket and the name of the key that a keyspace notification is about.
@@ -59,9 +48,7 @@ fn notified_key<'a>(caller: &Caller, channel: &'a [u8], payload: Option<&'a [u8]
 }
 
 fn close_unless_allowed(mailbox: &Mailbox, need: Need) {
-    let caller = mailbox.caller();
-    let is_denied_by_rules = matches!(need, Need::Key(_, _, channel) if caller.is_denied_channel(channel));
-    if is_denied_by_rules || !caller.could(need) {
+    if !mailbox.caller().could(need) {
         mailbox.close("the secret or the permission of its subscription was revoked");
     }
 }
@@ -124,7 +111,7 @@ impl Delivery {
         let index = self.receivers.len() - self.messages.len();
         for mailbox in topic.subscribers.values() {
             if !may_see(&mailbox.caller(), channel, Some(payload)) {
-                close_unless_allowed(mailbox, need(Right::Read, channel));
+                close_unless_allowed(mailbox, Need::SeeChannel(channel));
                 continue;
             }
             mailbox.push(Event::Message {

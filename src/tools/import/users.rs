@@ -54,7 +54,7 @@ pub async fn store(client: &Client, lines: &[String], skip_existing: bool) -> Re
     if imported.is_empty() {
         return Ok(0);
     }
-    check_support(client).await?;
+    check_support(client, imported.iter().any(|(_, user)| user.permissions.needs_selectors_field())).await?;
     let change = |users: &mut Users| {
         let mut changed = users.clone();
         let mut count = 0;

@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kv_core::access::acl::{DEFAULT_USER, Parser, Passwords};
-use kv_redis::acl::{Definitions, NAME_BYTES_MAX, Settings, define, is_implied, passwords_of, read_file};
+use kv_redis::acl::{Definitions, NAME_BYTES_MAX, Settings, define, is_implied, read_file};
 use kv_redis::is_known_in_rules;
+use kv_wire::access::passwords_of;
 
 use self::users::Applied;
 pub use self::users::{APPLIED, configure};

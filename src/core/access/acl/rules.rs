@@ -1,22 +1,24 @@
-//! The text of ACL rules. A rule that KV cannot enforce exactly is refused.
+//! Parses ACL rules. A rule that KV cannot enforce exactly is refused.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
-use super::{AclUser, CommandRule, KeyAccess, KeyRule, Passwords, Permissions};
-use crate::access::{BadChange, Digest, is_name};
+use super::{AclUser, CommandRule, KeyAccess, KeyRule, Passwords, Permissions, RulePattern, Selector};
+use crate::access::Digest;
 
 /// Of each kind, for one user. A request scans them.
 const RULES_MAX: usize = 1024;
 const RULE_BYTES_MAX: usize = 4096;
+const NAME_BYTES_MAX: usize = 256;
 const SHOWN_CHARS_MAX: usize = 128;
 
 const SYNTAX: &str = "Syntax error";
 const UNKNOWN: &str = "Unknown command or category name in ACL";
 const NOT_TEXT: &str = "KV supports only rules and passwords in UTF-8";
 const TOO_LARGE: &str = "KV supports at most 1024 rules of each kind, of 4096 bytes each";
-const SELECTOR: &str = "KV does not support selectors; create a user for each set of permissions";
-const FIRST_ARGUMENT: &str = "KV does not support rules on the first argument of a command";
-const PATTERN: &str = "KV supports only patterns of the form prefix*, without other wildcards or escapes";
+const UNMATCHED: &str = "Unmatched parenthesis in acl selector";
+const SUBCOMMAND_ARGUMENT: &str = "Allowing first-arg of a subcommand is not supported";
+const DATABASE_RANGE: &str = "The provided database ID is out of range";
 const BAD_HASH: &str =
     "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters";
 const NO_SUCH_PASSWORD: &str = "The password you are trying to remove from the user does not exist";
@@ -47,7 +49,9 @@ pub struct RuleError {
 
 impl fmt::Display for RuleError {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        if self.rule.starts_with(['~', '%', '&', '+', '-', '(']) {
+        // A selector that is not closed takes in the words after it.
+        let may_be_password = self.rule.split([' ', '(']).any(|word| word.starts_with(['>', '<', '#', '!']));
+        if self.rule.starts_with(['~', '%', '&', '+', '-', '(']) && !may_be_password {
             write!(f, "rule '{}': {}", self.rule.escape_debug(), self.reason)
         } else {
             write!(f, "rule {}: {}", self.position, self.reason)
@@ -55,48 +59,67 @@ impl fmt::Display for RuleError {
     }
 }
 
+impl RuleError {
+    /// For the client that has sent the rule.
+    pub fn reply(&self) -> String {
+        if self.reason == UNMATCHED {
+            format!("{UNMATCHED} starting at '{}'.", self.rule)
+        } else {
+            format!("Error in ACL SETUSER modifier '{}': {}", self.rule, self.reason)
+        }
+    }
+
+    fn new(position: usize, rule: &str, reason: &'static str) -> RuleError {
+        RuleError { position, rule: rule.chars().take(SHOWN_CHARS_MAX).collect(), reason }
+    }
+}
+
+/// The error does not repeat the name, because it may be a misplaced password.
+pub fn check_user_name(name: &str) -> Result<(), String> {
+    if name.contains(is_separator) {
+        return Err("Usernames can't contain spaces or null characters".into());
+    }
+    let is_printable = !name.contains(|one: char| one.is_control() || one == char::REPLACEMENT_CHARACTER);
+    if is_printable && (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.starts_with(['>', '<']) {
+        return Ok(());
+    }
+    Err(format!("a user name must be printable UTF-8 of 1 to {NAME_BYTES_MAX} bytes, and not start with > or <"))
+}
+
 impl Parser {
     pub fn new_user(&self) -> AclUser {
-        let mut user = AclUser::default();
-        if self.starts_with_all_channels {
-            user.permissions.channel_prefixes.push(String::new());
-        }
-        user
+        AclUser { permissions: Permissions { root: self.new_selector(), others: vec![] }, ..AclUser::default() }
+    }
+
+    fn new_selector(&self) -> Selector {
+        let channels = if self.starts_with_all_channels { vec![RulePattern::all()] } else { vec![] };
+        Selector { channels, ..Selector::default() }
     }
 
     /// Parses the words after `user` in a configuration file, an ACL file or `ACL LIST`. The error can be logged.
     pub fn definition(&self, words: &[impl AsRef<str>]) -> Result<(String, AclUser), String> {
         let (name, rules) = words.split_first().ok_or("expected a user name")?;
         let name = name.as_ref();
-        if !is_name(name) {
-            return Err(BadChange::Name.to_string());
-        }
+        check_user_name(name)?;
         let user = self.apply(self.new_user(), rules).map_err(|error| format!("user {name}: {error}"))?;
         Ok((name.into(), user))
     }
 
     pub fn apply(&self, mut user: AclUser, rules: &[impl AsRef<str>]) -> Result<AclUser, RuleError> {
-        for (position, rule) in (1..).zip(rules) {
-            let rule = rule.as_ref();
-            if let Err(reason) = self.apply_one(&mut user, rule) {
-                return Err(RuleError { position, rule: rule.chars().take(SHOWN_CHARS_MAX).collect(), reason });
-            }
+        for (position, rule) in join_selectors(rules)? {
+            self.apply_to_user(&mut user, &rule).map_err(|reason| RuleError::new(position, &rule, reason))?;
         }
         Ok(user)
     }
 
-    fn apply_one(&self, user: &mut AclUser, rule: &str) -> Result<(), &'static str> {
+    fn apply_to_user(&self, user: &mut AclUser, rule: &str) -> Result<(), &'static str> {
         // It stands for any invalid byte, so several passwords would match.
         if rule.contains(char::REPLACEMENT_CHARACTER) {
             return Err(NOT_TEXT);
         }
-        if rule.len() > RULE_BYTES_MAX {
-            return Err(TOO_LARGE);
-        }
         let (first, rest) = rule.split_at_checked(1).unwrap_or_default();
         match (first, &*rule.to_ascii_lowercase()) {
-            // `alldbs` is from Valkey.
-            (_, "" | "clearselectors" | "alldbs") => {}
+            (_, "") => {}
             (_, "on") => user.is_on = true,
             (_, "off") => user.is_on = false,
             (_, "sanitize-payload") => user.skips_sanitizing = false,
@@ -104,48 +127,86 @@ impl Parser {
             (_, "nopass") => user.passwords = Passwords::Any,
             (_, "resetpass") => user.passwords = Passwords::default(),
             (_, "reset") => *user = AclUser { id: user.id, source: user.source, ..self.new_user() },
-            (_, "allkeys" | "~*") => user.permissions.keys = Permissions::all().keys,
-            (_, "resetkeys") => user.permissions.keys.clear(),
-            (_, "allchannels" | "&*") => user.permissions.channel_prefixes = Permissions::all().channel_prefixes,
-            (_, "resetchannels") => user.permissions.channel_prefixes.clear(),
-            (_, "allcommands" | "+@all") => user.permissions.reset_commands(true),
-            (_, "nocommands" | "-@all") => user.permissions.reset_commands(false),
+            (_, "clearselectors") => user.permissions.others.clear(),
             (">", _) => self.add_password(user, (self.hash)(rest)),
             ("#", _) => self.add_password(user, parse_hash(rest)?),
             ("<", _) => self.remove_password(user, &(self.hash)(rest))?,
             ("!", _) => self.remove_password(user, &parse_hash(rest)?)?,
-            ("~", _) => user.permissions.add_keys(rest, KeyAccess::BOTH)?,
-            ("%", _) => {
-                let (letters, pattern) = rest.split_once('~').ok_or(SYNTAX)?;
-                user.permissions.add_keys(pattern, parse_access(letters)?)?;
-            }
-            ("&", _) => user.permissions.add_channels(rest)?,
-            ("+" | "-", lowercase) => {
-                self.check_name(&lowercase[1..])?;
-                user.permissions.add_command(CommandRule { name: lowercase[1..].into(), is_allowed: first == "+" });
-            }
-            ("(", _) => return Err(SELECTOR),
-            _ => return Err(SYNTAX),
+            ("(", _) => user.permissions.others.push(self.parse_selector(rest.strip_suffix(')').ok_or(SYNTAX)?)?),
+            _ => self.apply_to_selector(&mut user.permissions.root, rule)?,
         }
-        let Permissions { commands, keys, channel_prefixes, .. } = &user.permissions;
-        let counts = [commands.len(), keys.len(), channel_prefixes.len(), user.passwords.listed().len()];
-        if counts.iter().any(|count| *count > RULES_MAX) { Err(TOO_LARGE) } else { Ok(()) }
+        check_counts([user.permissions.others.len(), user.passwords.listed().len()])
     }
 
-    fn check_name(&self, name: &str) -> Result<(), &'static str> {
-        match name.rsplit_once('|') {
-            _ if name.bytes().all(|byte| byte.is_ascii_graphic()) && (self.is_known)(name) => Ok(()),
-            // Every container has the subcommand `help`.
-            Some((command, _)) if (self.is_known)(command) && !(self.is_known)(&format!("{command}|help")) => {
-                Err(FIRST_ARGUMENT)
-            }
-            _ => Err(UNKNOWN),
+    fn parse_selector(&self, rules: &str) -> Result<Selector, &'static str> {
+        // Redis removes quotes here, so a pattern with one would match other names than in KV.
+        if rules.contains(['"', '\'']) {
+            return Err(SYNTAX);
         }
+        let mut selector = self.new_selector();
+        for rule in rules.split_ascii_whitespace() {
+            self.apply_to_selector(&mut selector, rule)?;
+        }
+        Ok(selector)
+    }
+
+    fn apply_to_selector(&self, selector: &mut Selector, rule: &str) -> Result<(), &'static str> {
+        if rule.len() > RULE_BYTES_MAX {
+            return Err(TOO_LARGE);
+        }
+        let (first, rest) = rule.split_at_checked(1).unwrap_or_default();
+        match (first, &*rule.to_ascii_lowercase()) {
+            (_, "allkeys" | "~*") => selector.keys = Permissions::all().root.keys,
+            (_, "resetkeys") => selector.keys.clear(),
+            (_, "allchannels" | "&*") => selector.channels = vec![RulePattern::all()],
+            (_, "resetchannels") => selector.channels.clear(),
+            (_, "allcommands" | "+@all") => selector.reset_commands(true),
+            (_, "nocommands" | "-@all") => selector.reset_commands(false),
+            (_, "alldbs") => selector.databases = None,
+            (_, "resetdbs") => selector.databases = Some(BTreeSet::new()),
+            (_, lowercase) if let Some(list) = lowercase.strip_prefix("db=") => {
+                selector.databases = Some(list.split(',').map(parse_database).collect::<Result<_, _>>()?);
+            }
+            ("~" | "%", _) if selector.allows_all_keys(KeyAccess::BOTH) => return Err(AFTER_ALL_KEYS),
+            ("~", _) => selector.add_keys(parse_pattern(rest)?, KeyAccess::BOTH),
+            ("%", _) => {
+                let (letters, pattern) = rest.split_once('~').unwrap_or((rest, ""));
+                selector.add_keys(parse_pattern(pattern)?, parse_access(letters)?);
+            }
+            ("&", _) if selector.allows_all_channels() => return Err(AFTER_ALL_CHANNELS),
+            ("&", _) => selector.add_channels(parse_pattern(rest)?),
+            ("+" | "-", lowercase) => {
+                let rule = CommandRule { name: lowercase[1..].into(), is_allowed: first == "+" };
+                self.check_command(&rule)?;
+                selector.add_command(rule);
+            }
+            _ => return Err(SYNTAX),
+        }
+        check_counts([selector.commands.len(), selector.keys.len(), selector.channels.len()])
+    }
+
+    fn check_command(&self, CommandRule { name, is_allowed }: &CommandRule) -> Result<(), &'static str> {
+        if name.bytes().all(|byte| byte.is_ascii_graphic()) && (self.is_known)(name) {
+            return Ok(());
+        }
+        // Only a first argument is left, which a rule can allow but not deny.
+        let (command, argument) = name.rsplit_once('|').ok_or(UNKNOWN)?;
+        if !is_allowed || command.starts_with('@') || !(self.is_known)(command) {
+            return Err(UNKNOWN);
+        }
+        if command.contains('|') {
+            return Err(SUBCOMMAND_ARGUMENT);
+        }
+        if argument.is_empty() || argument.contains(is_separator) {
+            return Err(SYNTAX);
+        }
+        // Every container has the subcommand `help`.
+        if (self.is_known)(&format!("{command}|help")) { Err(UNKNOWN) } else { Ok(()) }
     }
 
     /// Never [`Passwords::Configured`].
     pub fn passwords_of<'a>(&'a self, user: &'a AclUser) -> &'a Passwords {
-        if user.passwords == Passwords::Configured { &self.configured } else { &user.passwords }
+        user.passwords_with(&self.configured)
     }
 
     fn add_password(&self, user: &mut AclUser, digest: Digest) {
@@ -163,33 +224,9 @@ impl Parser {
         user.passwords = Passwords::Listed(digests);
         Ok(())
     }
-
-    pub fn flags(&self, user: &AclUser) -> Vec<&'static str> {
-        let mut flags = vec![if user.is_on { "on" } else { "off" }];
-        if *self.passwords_of(user) == Passwords::Any {
-            flags.push("nopass");
-        }
-        flags.push(if user.skips_sanitizing { "skip-sanitize-payload" } else { "sanitize-payload" });
-        flags
-    }
-
-    /// The user's line in `ACL LIST` and in an ACL file.
-    pub fn line(&self, name: &str, user: &AclUser) -> String {
-        let permissions = &user.permissions;
-        let mut words = vec![format!("user {name}"), self.flags(user).join(" ")];
-        words.extend(self.passwords_of(user).listed().iter().map(|digest| format!("#{}", digest.0)));
-        words.push(permissions.key_rules());
-        if !permissions.allows_channel(b"") {
-            words.push("resetchannels".into());
-        }
-        words.push(permissions.channel_rules());
-        words.push(permissions.command_rules());
-        words.retain(|word| !word.is_empty());
-        words.join(" ")
-    }
 }
 
-impl Permissions {
+impl Selector {
     fn reset_commands(&mut self, is_allowed: bool) {
         self.has_all_commands = is_allowed;
         self.commands.clear();
@@ -202,56 +239,44 @@ impl Permissions {
         self.commands.push(rule);
     }
 
-    fn add_keys(&mut self, pattern: &str, access: KeyAccess) -> Result<(), &'static str> {
-        if self.keys == Permissions::all().keys {
-            return Err(AFTER_ALL_KEYS);
-        }
-        let prefix = parse_prefix(pattern)?;
-        match self.keys.iter_mut().find(|rule| rule.prefix == prefix) {
+    fn add_keys(&mut self, pattern: RulePattern, access: KeyAccess) {
+        match self.keys.iter_mut().find(|rule| rule.pattern == pattern) {
             Some(rule) => {
                 rule.access.reads |= access.reads;
                 rule.access.writes |= access.writes;
             }
-            None => self.keys.push(KeyRule { prefix, access }),
+            None => self.keys.push(KeyRule { pattern, access }),
         }
         // A rule after `~*` is invalid, so the user's line could not be loaded with the others.
-        if self.allows_key(b"", KeyAccess::BOTH) {
-            self.keys = Permissions::all().keys;
+        if self.allows_all_keys(KeyAccess::BOTH) {
+            self.keys = Permissions::all().root.keys;
         }
-        Ok(())
     }
 
-    fn add_channels(&mut self, pattern: &str) -> Result<(), &'static str> {
-        if self.allows_channel(b"") {
-            return Err(AFTER_ALL_CHANNELS);
+    fn add_channels(&mut self, pattern: RulePattern) {
+        if !self.channels.contains(&pattern) {
+            self.channels.push(pattern);
         }
-        let prefix = parse_prefix(pattern)?;
-        if !self.channel_prefixes.contains(&prefix) {
-            self.channel_prefixes.push(prefix);
+    }
+}
+
+/// Makes one rule of the words of each selector. Each rule has the position of its first word.
+fn join_selectors(words: &[impl AsRef<str>]) -> Result<Vec<(usize, String)>, RuleError> {
+    let mut rules = vec![];
+    let mut words = (1..).zip(words.iter().map(AsRef::as_ref));
+    while let Some((position, first)) = words.next() {
+        let mut rule = String::from(first);
+        while rule.starts_with('(') && !rule.ends_with(')') {
+            let (_, word) = words.next().ok_or_else(|| RuleError::new(position, first, UNMATCHED))?;
+            rule.extend([" ", word]);
         }
-        Ok(())
+        rules.push((position, rule));
     }
+    Ok(rules)
+}
 
-    pub fn command_rules(&self) -> String {
-        let mut text = String::from(if self.has_all_commands { "+@all" } else { "-@all" });
-        for CommandRule { name, is_allowed } in &self.commands {
-            text.extend([if *is_allowed { " +" } else { " -" }, name]);
-        }
-        text
-    }
-
-    pub fn key_rules(&self) -> String {
-        let describe = |KeyRule { prefix, access }: &KeyRule| match *access {
-            KeyAccess::READ => format!("%R~{prefix}*"),
-            KeyAccess::WRITE => format!("%W~{prefix}*"),
-            _ => format!("~{prefix}*"),
-        };
-        Vec::from_iter(self.keys.iter().map(describe)).join(" ")
-    }
-
-    pub fn channel_rules(&self) -> String {
-        Vec::from_iter(self.channel_prefixes.iter().map(|prefix| format!("&{prefix}*"))).join(" ")
-    }
+fn check_counts<const N: usize>(counts: [usize; N]) -> Result<(), &'static str> {
+    if counts.iter().any(|count| *count > RULES_MAX) { Err(TOO_LARGE) } else { Ok(()) }
 }
 
 fn parse_hash(text: &str) -> Result<Digest, &'static str> {
@@ -260,16 +285,24 @@ fn parse_hash(text: &str) -> Result<Digest, &'static str> {
 }
 
 fn parse_access(letters: &str) -> Result<KeyAccess, &'static str> {
-    if letters.is_empty() || !letters.chars().all(|letter| "RrWw".contains(letter)) {
-        return Err(SYNTAX);
+    match &*letters.to_ascii_lowercase() {
+        "r" => Ok(KeyAccess::READ),
+        "w" => Ok(KeyAccess::WRITE),
+        "rw" | "wr" => Ok(KeyAccess::BOTH),
+        _ => Err(SYNTAX),
     }
-    Ok(KeyAccess { reads: letters.contains(['R', 'r']), writes: letters.contains(['W', 'w']) })
 }
 
-fn parse_prefix(pattern: &str) -> Result<String, &'static str> {
-    if pattern.contains([' ', '\t', '\n', '\x0b', '\x0c', '\r', '\0']) {
-        return Err(SYNTAX);
-    }
-    let prefix = pattern.strip_suffix('*').filter(|prefix| !prefix.contains(['*', '?', '[', '\\']));
-    prefix.map(String::from).ok_or(PATTERN)
+fn parse_pattern(text: &str) -> Result<RulePattern, &'static str> {
+    if text.contains(is_separator) { Err(SYNTAX) } else { Ok(String::from(text).into()) }
+}
+
+fn parse_database(text: &str) -> Result<u32, &'static str> {
+    let number: i128 = text.parse().map_err(|_| SYNTAX)?;
+    i32::try_from(number).ok().and_then(|number| u32::try_from(number).ok()).ok_or(DATABASE_RANGE)
+}
+
+/// An ACL file could not hold these in a word.
+fn is_separator(character: char) -> bool {
+    matches!(character, ' ' | '\t' | '\n' | '\x0b' | '\x0c' | '\r' | '\0')
 }

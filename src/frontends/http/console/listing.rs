@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use actix_web::{HttpResponse, web};
 use kv_core::collection::Collection;
+use kv_core::glob::Pattern;
 use kv_node::NodeHandle;
 use kv_node::runtime::env::now;
 use kv_redis::collections::is_collection;

@@ -5,8 +5,8 @@ use kv_resp::{Protocol, Reply};
 
 use crate::convert::{push_reply, push_tagged, trim_line_breaks};
 use crate::number;
-use crate::sha1_hex;
 use crate::vm::{Error, Lua, Result, Value};
+use crate::{ReplyUse, sha1_hex};
 
 const STEPS_PER_COMMAND: usize = 20;
 const HASHED_BYTES_PER_STEP: usize = 4;
@@ -27,6 +27,7 @@ const CONSTANTS: [(&str, i32); 10] = [
 pub(super) fn install(lua: &Lua) {
     lua.define("call", |lua| if call(lua)? { Ok(1) } else { Err(Error::Raised) });
     lua.define("pcall", |lua| call(lua).map(|_| 1));
+    lua.define("acl_check_cmd", check_permission);
     lua.define("error_reply", error_reply);
     lua.define("status_reply", status_reply);
     lua.define("sha1hex", sha1);
@@ -57,17 +58,29 @@ fn raise(lua: &Lua, message: &str) -> Result<i32> {
 
 /// Executes a command, pushes its reply and returns whether it succeeded.
 fn call(lua: &Lua) -> Result<bool> {
-    lua.charge(STEPS_PER_COMMAND)?;
-    let reply = match command_arguments(lua)?.as_deref() {
-        None => Reply::Error("ERR Lua redis lib command arguments must be strings or integers".into()),
-        Some([]) => Reply::Error("ERR Please specify at least one argument for this redis lib call".into()),
-        Some(arguments) => lua.command(arguments)?,
-    };
-    lua.meter().check_time()?;
+    let reply = send_command(lua, lua.reply_use())?;
     let (succeeded, protocol) = (!matches!(reply, Reply::Error(_)), lua.run_state().borrow().protocol);
     lua.set_top(0);
     push_reply(lua, reply, protocol)?;
     Ok(succeeded)
+}
+
+fn check_permission(lua: &Lua) -> Result<i32> {
+    match send_command(lua, ReplyUse::PermissionOnly)? {
+        Reply::Error(message) => raise(lua, &message),
+        reply => constant(lua, reply == Reply::Integer(1)),
+    }
+}
+
+fn send_command(lua: &Lua, reply_use: ReplyUse) -> Result<Reply> {
+    lua.charge(STEPS_PER_COMMAND)?;
+    let reply = match command_arguments(lua)?.as_deref() {
+        None => Reply::Error("ERR Lua redis lib command arguments must be strings or integers".into()),
+        Some([]) => Reply::Error("ERR Please specify at least one argument for this redis lib call".into()),
+        Some(arguments) => lua.command(arguments, reply_use)?,
+    };
+    lua.meter().check_time()?;
+    Ok(reply)
 }
 
 fn command_arguments(lua: &Lua) -> Result<Option<Vec<Bytes>>> {

@@ -201,11 +201,15 @@ impl Lua<'_> {
         result
     }
 
-    pub fn command(&self, arguments: &[Bytes]) -> Result<Reply> {
-        let mut commands = self.shared.commands.take().ok_or("commands are not available here")?;
+    /// Whether the script ignores the result of the current call.
+    pub fn reply_use(&self) -> ReplyUse {
         // SAFETY: the state is live, and the function only reads its current call frame.
         let is_discarded = unsafe { kv_discards_results(self.state) } != 0;
-        let reply_use = if is_discarded { ReplyUse::Discarded } else { ReplyUse::Kept };
+        if is_discarded { ReplyUse::Discarded } else { ReplyUse::Kept }
+    }
+
+    pub fn command(&self, arguments: &[Bytes], reply_use: ReplyUse) -> Result<Reply> {
+        let mut commands = self.shared.commands.take().ok_or("commands are not available here")?;
         // SAFETY: `with_commands` still holds the borrow, and `take` makes this the only use of it.
         let reply = unsafe { commands.as_mut() }(arguments, reply_use);
         self.shared.commands.set(Some(commands));

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use kv_core::access::Users;
-use kv_core::access::acl::{AclUser, DEFAULT_USER, Parser};
+use kv_core::access::acl::{AclUser, DEFAULT_USER, Parser, Selector};
 use kv_core::sync::lock;
 use kv_resp::Reply;
-use kv_wire::access::Secret;
+use kv_wire::access::{Secret, passwords_of};
 
 use super::parameter::{Change, Parameter, invalid, parse_between};
 use super::task::{Scope, Task};
@@ -20,7 +20,7 @@ use crate::arguments::{Arguments, weight};
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::store::Client;
-use crate::store::acl::{Definitions, passwords_of};
+use crate::store::acl::Definitions;
 use crate::store::acl_log::CAPACITY_MAX;
 
 const LOG_ENTRIES: &str = "acllog-max-len";
@@ -139,15 +139,28 @@ pub fn get_user(arguments: &mut Arguments, session: &Session) -> CommandResult<T
             Err(_) => (vec!["on", HAS_GRANTS], AclUser::default()),
         };
         let hashes = parser.passwords_of(&user).listed().iter().map(|digest| Reply::text(&digest.0));
-        Reply::map([
+        let selectors = user.permissions.others.iter().map(|selector| Reply::map(selector_fields(selector)));
+        let mut fields = vec![
             ("flags", Reply::Set(flags.into_iter().map(Reply::text).collect())),
             ("passwords", Reply::Array(hashes.collect())),
-            ("commands", Reply::text(user.permissions.command_rules())),
-            ("keys", Reply::text(user.permissions.key_rules())),
-            ("channels", Reply::text(user.permissions.channel_rules())),
-            ("selectors", Reply::Array(vec![])),
-        ])
+        ];
+        fields.extend(selector_fields(&user.permissions.root));
+        fields.push(("selectors", Reply::Array(selectors.collect())));
+        Reply::map(fields)
     })
+}
+
+fn selector_fields(selector: &Selector) -> Vec<(&'static str, Reply)> {
+    let mut fields = vec![
+        ("commands", Reply::text(selector.command_rules())),
+        ("keys", Reply::text(selector.key_rules())),
+        ("channels", Reply::text(selector.channel_rules())),
+    ];
+    // Only Valkey has this field, so a client of Redis may not expect it.
+    if let Some(rule) = selector.database_rule() {
+        fields.push(("databases", Reply::text(if rule == "resetdbs" { "" } else { &rule })));
+    }
+    fields
 }
 
 pub fn delete_users(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
@@ -209,7 +222,7 @@ pub fn log(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
             client.caller.began("acl log reset");
             return Ok(Reply::OK);
         };
-        Ok(log.reply(count, client.now_ms()))
+        Ok(log.reply(&client.caller, count, client.now_ms()))
     }))
 }
 

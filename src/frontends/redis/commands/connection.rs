@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::access::acl::Passwords;
 use kv_core::access::{Denied, Need, Right};
 use kv_resp::{Protocol, Reply};
 use kv_wire::access::Login;
@@ -13,7 +12,6 @@ use super::task::{Scope, Task};
 use crate::arguments::{Arguments, Keyword, parse_integer};
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, needs_one_order, quote};
 use crate::session::Session;
-use crate::store::acl_users::is_default_open;
 use crate::store::bucket_of;
 use crate::store::connections::Inbox;
 use crate::store::profile::DEFAULT_USER;
@@ -132,22 +130,15 @@ pub fn log_in(command: &str, user: Option<&[u8]>, password: &[u8], session: &mut
 /// On a port that needs no user, the default user is the anonymous one, unless `kv-cli user` has created it.
 fn log_in_as_default(login: &Login, password: &[u8], is_named: bool, session: &mut Session) -> CommandResult<()> {
     let users = session.users.current().clone();
-    let rules = users.acl_users().get(DEFAULT_USER);
-    let configured = session.node().config.node.resp.password.as_deref();
-    let is_right = match rules {
-        Some(user) if !user.is_on => false,
-        Some(user) if user.passwords != Passwords::Configured => {
-            user.passwords.listed().contains(&login.secret.digest())
-        }
-        _ => configured.is_some_and(|expected| is_password(expected, password)),
-    };
-    if is_right {
+    let guard = session.node().guard.clone();
+    // The digest replaces invalid UTF-8, so several passwords would match.
+    if str::from_utf8(password).is_ok() && guard.accepts_default_password(&login.secret) {
         return Ok(session.log_in(None)?);
     }
-    if rules.is_none() && users.by_name.contains_key(DEFAULT_USER) {
+    if users.by_name.contains_key(DEFAULT_USER) && !users.acl_users().contains_key(DEFAULT_USER) {
         return Ok(session.log_in(Some(login))?);
     }
-    match is_default_open(&users, configured) {
+    match guard.is_default_open(&users) {
         false => Err(session.caller().refuse(Some(DEFAULT_USER), Denied::WrongSecret).into()),
         true if is_named => Ok(session.log_in(None)?),
         true => Err(CommandError::other(

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_core::access::Right;
+use kv_core::access::{Need, Right};
 use kv_core::glob::Pattern;
 use kv_core::limits::Limits;
-use kv_node::redis::broker::{may_see, need};
+use kv_node::redis::broker::may_see;
 use kv_resp::Reply;
 use kv_wire::peer::TopicKind;
 
@@ -26,7 +26,7 @@ pub fn check_topic(topic: &[u8], limits: &Limits) -> CommandResult<()> {
 }
 
 fn check_message(client: &Client, channel: &[u8], payload: &[u8]) -> CommandResult<()> {
-    client.caller.may(need(Right::Write, channel))?;
+    client.caller.may(Need::channel(Right::Write, channel))?;
     check_size(channel, payload, &client.limits().object)
 }
 
@@ -79,7 +79,7 @@ pub fn channels(arguments: &mut Arguments, session: &Session, kind: TopicKind) -
 /// `PUBSUB NUMSUB` and `SHARDNUMSUB`.
 pub fn numsub(arguments: &mut Arguments, session: &Session, kind: TopicKind) -> CommandResult<Task> {
     let (client, names) = (session.client.clone(), arguments.rest().to_vec());
-    names.iter().try_for_each(|name| client.caller.may(need(Right::Read, name)))?;
+    names.iter().try_for_each(|name| client.caller.may(Need::channel(Right::Read, name)))?;
     Ok(Task::new(Scope::AfterKeys, async move {
         let distinct: BTreeSet<Bytes> = names.iter().cloned().collect();
         let counts = client.node().topics(client.channel.arbiter, kind, Some(Vec::from_iter(distinct))).await;

@@ -59,7 +59,8 @@ pub fn by_type(
 }
 
 fn describe(id: u64, entry: &SlowEntry, viewer: &Client) -> Reply {
-    let is_visible = may_see_arguments(&viewer.caller, entry.key.as_ref().filter(|_| entry.is_single_key));
+    let only_key = if entry.is_single_key { entry.key.as_ref() } else { None };
+    let is_visible = may_see_arguments(&viewer.caller, entry.command, only_key);
     let words = if is_visible { entry.words.clone() } else { redacted(entry.command, entry.words.len()) };
     let ended_s = viewer.now_ms().saturating_sub(entry.ended.elapsed().as_millis() as u64) / 1000;
     let numbers = [id, ended_s, entry.duration_us].map(|number| Reply::Integer(number.cast_signed()));

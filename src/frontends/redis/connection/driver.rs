@@ -34,6 +34,8 @@ use super::run::{self, Run};
 use super::socket::{Input, Socket};
 use crate::arguments::{memory, weight};
 use crate::error::CommandError;
+use crate::execution::authorization::Authorizer;
+use crate::execution::transactional::forward::Forwarder;
 use crate::execution::{CLOSING, Dispatch, Dispatcher, Plan, run_blocking};
 use crate::pacer::Pacer;
 use crate::session::Session;
@@ -319,7 +321,7 @@ impl Connection {
     }
 
     #[inline]
-    fn may_start_run(&mut self) -> bool {
+    fn may_start_run(&self) -> bool {
         let Background { pipeline, socket, .. } = &self.background;
         self.is_forwarding
             && pipeline.is_idle()
@@ -327,7 +329,7 @@ impl Connection {
             && !socket.is_input_closed
             && !pipeline.recorder.is_observed()
             && !self.background.has_unconfirmed()
-            && self.dispatcher.only_forwards()
+            && self.dispatcher.may_forward()
     }
 
     /// Returns `false` if the next command needs the pipeline.
@@ -338,8 +340,10 @@ impl Connection {
             Poll::Ready(())
         });
         read_rest.await;
-        let Session { client, protocol, .. } = &self.dispatcher.session;
-        let Some(run) = Run::parse(&self.background.socket.input.buffer, client, *protocol) else { return false };
+        let protocol = self.dispatcher.session.protocol;
+        let Ok(authorizer) = Authorizer::of(&mut self.dispatcher.session) else { return false };
+        let input = &self.background.socket.input.buffer;
+        let Some(run) = Run::parse(input, Forwarder::new(authorizer), protocol) else { return false };
         self.mark_as_busy();
         let is_paused = self.background.channel.shared.pause.may_apply();
         if !is_paused {

@@ -19,7 +19,7 @@ use crate::commands::connection::{
 use crate::error::{CommandError, CommandResult};
 use crate::execution::{Dispatcher, POISONED, is_http};
 use crate::session::{Session, client_id};
-use crate::store::acl::Settings;
+use crate::store::acl::{DatabaseChoice, Settings};
 use crate::store::profile::DEFAULT_USER;
 use crate::table::{Access, Call, Command, Flag, Handler, check_rules};
 
@@ -147,7 +147,8 @@ impl<'a> LoadingSession<'a> {
             return Ok(None);
         }
         // The node refuses the command, and records that.
-        if self.rules().is_some_and(|user| check_rules(call, &user.permissions).is_err()) {
+        let databases = DatabaseChoice { selected: self.state.database, count: self.frontend.config.resp.databases };
+        if self.rules().is_some_and(|user| check_rules(call, &user.permissions, databases).is_err()) {
             return Ok(None);
         }
         let arguments = &mut call.arguments();

@@ -17,10 +17,10 @@ use kv_transactions::state::strings::{self, Strings};
 use super::background::Background;
 use super::recorder::{Trace, Words};
 use crate::error::failure_reply;
-use crate::execution::transactional::forward;
+use crate::execution::transactional::forward::{self, Forwarder};
 use crate::store::group::{StepKind, parse_step, put_step};
 use crate::store::{Client, unexpected_answer};
-use crate::table::{self, Access, Call, Command};
+use crate::table::{Access, Call, Command};
 
 /// Of the input. Parsing this much takes about as long as a connection's turn.
 pub const BYTES_MAX: usize = 128 << 10;
@@ -46,13 +46,12 @@ impl RunCommand {
 
 impl Run {
     /// `None` if the input has a command that must be planned. The pipeline then sends it together with the others.
-    pub fn parse(input: &[u8], client: &Client, protocol: Protocol) -> Option<Run> {
-        let limits = client.limits();
+    pub fn parse<'a>(input: &'a [u8], mut forwarder: Forwarder<'a>, protocol: Protocol) -> Option<Run> {
+        let limits = forwarder.client().limits();
         let input = &input[..input.len().min(BYTES_MAX).min(limits.message_bytes_max as usize / 8)];
         let mut steps = BytesMut::with_capacity(input.len());
         let mut commands = vec![];
         let mut end = 0;
-        let mut last: Option<(&[u8], &'static Command)> = None;
         while end < input.len() && commands.len() < limits.connection_calls_max as usize {
             let earlier_steps = steps.len();
             let mut peeked = None;
@@ -63,14 +62,7 @@ impl Run {
                 steps.truncate(earlier_steps);
                 break;
             };
-            let command = match last {
-                Some((name, command)) if name == peeked.name => command,
-                _ => table::find(peeked.name).filter(|command| forward::needs_no_plan(command))?,
-            };
-            if !command.accepts(peeked.words) {
-                return None;
-            }
-            last = Some((peeked.name, command));
+            let command = forwarder.accept(peeked, &input[end..])?;
             end += peeked.bytes;
             commands.push(RunCommand { command, end });
         }

@@ -1,7 +1,7 @@
 //! The `ACL` commands that need the command table.
 
-use kv_core::access::acl::{AclUser, RuleError};
-use kv_core::access::{BadChange, Users, is_name};
+use kv_core::access::Users;
+use kv_core::access::acl::{AclUser, check_user_name};
 use kv_resp::Reply;
 
 use crate::arguments::Arguments;
@@ -27,9 +27,7 @@ pub fn task(subcommand: Acl, arguments: &mut Arguments, session: &Session) -> Co
 fn set_user(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let mut rules = texts(arguments.rest())?;
     let name = rules.remove(0);
-    if !is_name(&name) {
-        return Err(CommandError::other(BadChange::Name.to_string()));
-    }
+    check_user_name(&name).map_err(CommandError::other)?;
     let client = session.client.clone();
     Ok(Task::new(Scope::AfterKeys, async move {
         let parser = client.acl_parser(is_known);
@@ -40,8 +38,7 @@ fn set_user(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
                 result => result?,
             };
             let user = parser.apply(current.unwrap_or_else(|| parser.new_user()), &rules);
-            let describe = |RuleError { rule, reason, .. }| format!("Error in ACL SETUSER modifier '{rule}': {reason}");
-            users.set_acl_user(&name, user.map_err(describe)?);
+            users.set_acl_user(&name, user.map_err(|error| error.reply())?);
             Ok(())
         };
         client.change_users(&format!("acl setuser {name}"), &change).await.map(|()| Reply::OK)
@@ -78,7 +75,8 @@ fn load(session: &Session) -> CommandResult<Task> {
 }
 
 fn dry_run(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    let name = quote(arguments.bytes()?, QUOTE_BYTES_MAX).into_owned();
+    let name = texts(std::slice::from_ref(arguments.bytes()?))?.remove(0);
+    let databases = session.database_choice();
     let words = arguments.rest();
     let client = session.client.clone();
     let call = client.channel.shared.acl_settings().renames.resolve(words.to_vec()).map_err(|error| match error {
@@ -88,7 +86,7 @@ fn dry_run(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
     Ok(Task::new(Scope::AfterKeys, async move {
         let user = rules_of(&client.node().guard.current_users(), &name).map_err(CommandError::other)?;
         let user = user.ok_or_else(|| CommandError::other(format!("User '{name}' not found")))?;
-        Ok(check_rules_once(&call?, &user.permissions)
+        Ok(check_rules_once(&call?, &user.permissions, databases)
             .map_or_else(|denial| Reply::text(denial.details(&name)), |()| Reply::OK))
     }))
 }

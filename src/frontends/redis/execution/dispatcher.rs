@@ -9,7 +9,7 @@ use kv_node::redis::SlotMap;
 use kv_node::redis::mailbox::Mailbox;
 use kv_resp::{Protocol, Reply};
 
-use super::authorization::{authorize, is_unrestricted};
+use super::authorization::authorize;
 use super::data_path::DataPath;
 use super::full_bucket::{check_room, has_room};
 use super::plan::Plan;
@@ -137,16 +137,15 @@ impl Dispatcher {
         accepted.map_err(|error| self.reject(error))
     }
 
-    /// Whether [`Dispatcher::dispatch`] would only forward each command that
-    /// [needs no plan](super::transactional::forward::needs_no_plan), all to the same shard.
-    pub fn only_forwards(&mut self) -> bool {
+    /// Whether the state of the connection lets a [`Forwarder`](super::transactional::forward::Forwarder) pass commands
+    /// straight to the one leader.
+    pub fn may_forward(&self) -> bool {
         let session = &self.session;
         let client = &session.client;
         let has_read_quorum = client.options.r.is_some() || client.options.pr.is_some();
         self.transaction.is_none()
             && self.subscriptions.is_none()
             && self.redirects.is_none()
-            && !self.has_renames
             && session.muted_replies == 0
             && session.caching_exceptions() == 0
             && client.tracker.is_none()
@@ -155,7 +154,6 @@ impl Dispatcher {
             && !client.is_sharded()
             && has_room(client)
             && !session.caller().is_stranger()
-            && is_unrestricted(&mut self.session)
     }
 
     /// The panic may have left the session in an inconsistent state.
@@ -221,6 +219,20 @@ impl Dispatcher {
     /// An error means that the command was rejected before it ran.
     fn accept(&mut self, call: Call) -> CommandResult<Dispatch> {
         let control = if let Handler::Control(control) = call.command.handler { Some(control) } else { None };
+        let session = match (&mut self.transaction, control) {
+            // An earlier `SELECT` of the transaction applies.
+            (Some(transaction), None | Some(Control::Unwatch)) => &mut transaction.preview,
+            _ => &mut self.session,
+        };
+        match authorize(&call, session) {
+            Ok(()) => {}
+            // As in Redis, a rejected `EXEC` ends the transaction.
+            Err(error @ CommandError::NoPermission(_)) if control == Some(Control::Exec) => {
+                self.discard();
+                return Err(aborted(&error));
+            }
+            Err(error) => return Err(error),
+        }
         if self.session.protocol == Protocol::Resp2
             && self.is_subscribed()
             && !matches!(
@@ -228,40 +240,29 @@ impl Dispatcher {
                 Some(Control::Subscribe(_) | Control::Unsubscribe(_) | Control::Quit | Control::Reset)
             )
         {
-            authorize(&call, &mut self.session)?;
             return reply_to_subscriber(&call).map(|reply| Dispatch::Planned(Plan::Reply(reply)));
         }
-        if call.command.access == Access::Login && self.session.is_trusted() {
+        if call.command.access == Access::Login {
             cluster::check_enabled(call.command.name, &self.session)?;
         }
         if let Some(map) = &self.redirects {
             let session = self.transaction.as_mut().map_or(&mut self.session, |transaction| &mut transaction.preview);
             if let Some(moved) = redirection(&call, map, session) {
-                authorize(&call, session)?;
                 return Err(moved);
             }
         }
         if let (Some(transaction), None | Some(Control::Unwatch)) = (&mut self.transaction, control) {
             return Ok(Dispatch::Planned(Plan::Reply(transaction.queue(call)?)));
         }
-        if let Some(control) = control {
-            return match authorize(&call, &mut self.session) {
-                Ok(()) => self.control(control, call),
-                // As in Redis, a rejected `EXEC` ends the transaction.
-                Err(error @ CommandError::NoPermission(_)) if control == Control::Exec => {
-                    self.discard();
-                    Err(aborted(&error))
-                }
-                Err(error) => Err(error),
-            };
+        match control {
+            Some(control) => self.control(control, call),
+            None => self.plan(call),
         }
-        self.plan(call)
     }
 
     /// For a command outside of a transaction that does not control the connection.
     #[inline(always)]
     fn plan(&mut self, call: Call) -> CommandResult<Dispatch> {
-        authorize(&call, &mut self.session)?;
         let path = DataPath::of(&self.session.client);
         let destination = path.destination(&call, &self.session.client)?;
         check_room(&call, &self.session.client)?;

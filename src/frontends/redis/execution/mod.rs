@@ -13,7 +13,7 @@
 //! counterpart in each folder.
 
 mod acl;
-mod authorization;
+pub mod authorization;
 mod blocked;
 mod blocking;
 #[cfg(test)]

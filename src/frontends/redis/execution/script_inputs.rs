@@ -74,16 +74,24 @@ impl<'a> ServerCommands<'a> {
     }
 
     pub fn check_rules(&mut self, call: &Call) -> CommandResult<()> {
-        let Some(Restrictions { user, permissions: Some(permissions), recorded, .. }) = self.restrictions() else {
-            return Ok(());
-        };
-        let Err(denial) = check_rules_once(call, permissions) else { return Ok(()) };
+        let Some(restrictions @ Restrictions { user, recorded, .. }) = self.restrictions() else { return Ok(()) };
+        let Some(denial) = denial_of(call, restrictions) else { return Ok(()) };
         let error = CommandError::other(format!("ACL failure in script: {}", denial.message(user)));
         // The limit also bounds the number of runs, because each one adds to `recorded`.
         if !recorded.contains(&denial) && recorded.len() + self.denials.len() < DENIALS_MAX {
             self.denials.insert(denial);
         }
         Err(error)
+    }
+
+    /// For `redis.acl_check_cmd`: the call if the user's rules allow it. A denial is not logged.
+    pub fn allowed_call(&self, words: &[Bytes]) -> CommandResult<Option<Call>> {
+        let call = self.resolve(words).map_err(|error| match error {
+            CommandError::Arity(_) => CommandError::other("Wrong number of args for redis.acl_check_cmd()"),
+            _ => CommandError::other("Invalid command passed to redis.acl_check_cmd()"),
+        })?;
+        let denial = self.restrictions().and_then(|restrictions| denial_of(&call, restrictions));
+        Ok(denial.is_none().then_some(call))
     }
 
     pub fn reply(&mut self, Call { command, words }: Call) -> CommandResult {
@@ -137,6 +145,10 @@ impl<'a> ServerCommands<'a> {
         }
         if self.denials.is_empty() { Ok(()) } else { Err(Missing::Denials(self.denials)) }
     }
+}
+
+fn denial_of(call: &Call, restrictions: &Restrictions) -> Option<Denial> {
+    check_rules_once(call, restrictions.permissions.as_ref()?, restrictions.databases.unwrap_or_default()).err()
 }
 
 /// Completes the inputs of one request, on the client's node.

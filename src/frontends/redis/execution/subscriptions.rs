@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::access::Right;
+use kv_core::access::{Need, Right};
 use kv_core::glob::Pattern;
 use kv_core::topic_filter::prefix_slot;
 use kv_node::redis::RedisState;
-use kv_node::redis::broker::{Matcher, Subscription, need};
+use kv_node::redis::broker::{Matcher, Subscription};
 use kv_node::redis::mailbox::{Event, Mailbox};
 use kv_resp::Reply;
 use kv_wire::peer::TopicKind;
@@ -55,7 +55,7 @@ impl Subscriptions {
         for topic in topics {
             check_topic(topic, &limits.object)?;
             let pattern = (kind == TopicKind::Pattern).then(|| Pattern::new(topic));
-            caller.may(need(Right::Read, pattern.as_ref().map_or(&topic[..], |pattern| pattern.prefix())))?;
+            caller.may(Need::channel(Right::Read, pattern.as_ref().map_or(&topic[..], |pattern| pattern.prefix())))?;
             let weight = weight(topic, pattern.as_ref());
             bytes += weight;
             if bytes > limits.message_bytes_max as usize {

@@ -50,8 +50,8 @@ impl Transaction {
         (self.calls, self.bytes) = (None, 0);
     }
 
+    /// The call must have been authorized.
     pub fn queue(&mut self, call: Call) -> CommandResult {
-        authorize(&call, &mut self.preview)?;
         check_queued(&call, &self.preview.client)?;
         check_room(&call, &self.preview.client)?;
         if call.command.has(Flag::NotInTransaction) {

@@ -44,7 +44,7 @@ pub struct Renames(BTreeMap<String, Option<String>>);
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Denial {
     pub reason: DenialReason,
-    /// The command, key or channel.
+    /// The command, key, channel or database.
     pub object: Bytes,
 }
 
@@ -54,6 +54,15 @@ pub enum DenialReason {
     Key,
     Channel,
     Auth,
+    Database,
+}
+
+/// What the rules on databases are checked against.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct DatabaseChoice {
+    pub selected: u32,
+    /// `resp.databases`.
+    pub count: u32,
 }
 
 impl Settings {
@@ -65,11 +74,6 @@ impl Settings {
 
 pub fn hash(password: &str) -> Digest {
     Secret(password.into()).digest()
-}
-
-/// What `requirepass` or `resp.password` stands for.
-pub fn passwords_of(password: Option<&str>) -> Passwords {
-    password.map_or(Passwords::Any, |password| Passwords::Listed(vec![hash(password)]))
 }
 
 /// The errors can be logged. This blocks.
@@ -112,8 +116,9 @@ impl Renames {
 
     /// `None` if the name is unchanged, and `Some(None)` if it names no command any more.
     pub(crate) fn get(&self, name: &[u8]) -> Option<Option<&str>> {
-        let name = str::from_utf8(name).ok().filter(|name| name.len() <= NAME_BYTES_MAX)?;
-        self.0.get(&name.to_ascii_lowercase()).map(Option::as_deref)
+        // There are few, and most differ in length, so this is faster than a lookup of the name in lower case.
+        let (_, original) = self.0.iter().find(|(changed, _)| changed.as_bytes().eq_ignore_ascii_case(name))?;
+        Some(original.as_deref())
     }
 
     pub(crate) fn set(&mut self, name: &str, original: Option<String>) {
@@ -136,14 +141,28 @@ impl Denial {
     pub fn message(&self, user: &str) -> String {
         match self.reason {
             DenialReason::Key | DenialReason::Channel => format!("No permissions to access a {}", self.reason.name()),
+            DenialReason::Database => "No permissions to access database".into(),
             DenialReason::Command | DenialReason::Auth => self.details(user),
         }
     }
 
     pub fn details(&self, user: &str) -> String {
-        let verb = if self.reason == DenialReason::Command { "run" } else { "access" };
         let object = String::from_utf8_lossy(&self.object);
-        format!("User {user} has no permissions to {verb} the '{object}' {}", self.reason.name())
+        match self.reason {
+            DenialReason::Command => format!("User {user} has no permissions to run the '{object}' command"),
+            DenialReason::Database => format!("User {user} has no permissions to access database {object}"),
+            reason => format!("User {user} has no permissions to access the '{object}' {}", reason.name()),
+        }
+    }
+
+    /// For the audit log, which names no key or channel.
+    pub fn summary(&self, user: &str) -> String {
+        match self.reason {
+            DenialReason::Key | DenialReason::Channel => {
+                format!("User {user} has no permissions to access a {}", self.reason.name())
+            }
+            _ => self.details(user),
+        }
     }
 }
 
@@ -154,6 +173,7 @@ impl DenialReason {
             DenialReason::Key => "key",
             DenialReason::Channel => "channel",
             DenialReason::Auth => "auth",
+            DenialReason::Database => "database",
         }
     }
 }

@@ -2,9 +2,13 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+use kv_core::access::Need;
+use kv_node::clients::access::Caller;
 use kv_resp::Reply;
 
-use super::acl::Denial;
+use super::acl::{Denial, DenialReason};
+use super::excerpt::REDACTED;
 
 pub const CAPACITY_MAX: usize = 10_000;
 const DEFAULT_CAPACITY: usize = 128;
@@ -22,11 +26,26 @@ pub struct Event {
 
 struct Entry {
     event: Event,
+    /// Of the first event.
+    bucket: Bytes,
     id: usize,
     count: usize,
     client: String,
     created_ms: u64,
     updated_ms: u64,
+}
+
+impl Entry {
+    fn object_for(&self, viewer: &Caller) -> Bytes {
+        let Denial { reason, object } = &self.event.denial;
+        let is_visible = match reason {
+            _ if self.event.user == viewer.user_name() => true,
+            DenialReason::Key => viewer.could(Need::SeeName(&self.bucket, object)),
+            DenialReason::Channel => kv_node::redis::broker::may_see(viewer, object, None),
+            _ => true,
+        };
+        if is_visible { object.clone() } else { REDACTED.into() }
+    }
 }
 
 pub struct AclLog {
@@ -43,14 +62,14 @@ impl Default for AclLog {
 }
 
 impl AclLog {
-    pub fn add(&mut self, event: Event, client: String, now_ms: u64) {
+    pub fn add(&mut self, event: Event, bucket: Bytes, client: String, now_ms: u64) {
         let is_same = |entry: &Entry| entry.event == event && now_ms.abs_diff(entry.updated_ms) <= GROUPED_MS;
         let position = self.entries.iter().take(GROUPED_ENTRIES).position(is_same);
         let entry = match position.and_then(|position| self.entries.remove(position)) {
             Some(earlier) => Entry { count: earlier.count + 1, client, updated_ms: now_ms, ..earlier },
             None => {
                 self.next_id += 1;
-                Entry { event, id: self.next_id - 1, count: 1, client, created_ms: now_ms, updated_ms: now_ms }
+                Entry { event, bucket, id: self.next_id - 1, count: 1, client, created_ms: now_ms, updated_ms: now_ms }
             }
         };
         self.entries.push_front(entry);
@@ -69,14 +88,14 @@ impl AclLog {
         self.capacity = capacity.min(CAPACITY_MAX);
     }
 
-    pub fn reply(&self, count: usize, now_ms: u64) -> Reply {
+    pub fn reply(&self, viewer: &Caller, count: usize, now_ms: u64) -> Reply {
         let describe = |entry: &Entry| {
             let age_s = now_ms.saturating_sub(entry.updated_ms) as f64 / 1000.0;
             Reply::map([
                 ("count", Reply::count(entry.count)),
                 ("reason", Reply::text(entry.event.denial.reason.name())),
                 ("context", Reply::text(entry.event.context)),
-                ("object", Reply::Bulk(entry.event.denial.object.clone())),
+                ("object", Reply::Bulk(entry.object_for(viewer))),
                 ("username", Reply::text(&entry.event.user)),
                 ("age-seconds", Reply::Double(age_s.to_string().into())),
                 ("client-info", Reply::text(entry.client.trim_end())),

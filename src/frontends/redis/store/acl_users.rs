@@ -4,14 +4,15 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use kv_core::access::acl::{DEFAULT_USER, Parser, Passwords};
-use kv_core::access::{Need, Users};
+use kv_core::access::{Privileges, Users};
 use kv_core::sync::lock;
 use kv_node::redis::Feature;
 use kv_node::runtime::env::now;
+use kv_wire::access::passwords_of;
 use kv_wire::peer::{ClientFilter, ClientQuery};
 use kv_wire::tree::TreeFailure;
 
-use super::acl::{Denial, DenialReason, Settings, passwords_of};
+use super::acl::{DatabaseChoice, Denial, DenialReason, Settings};
 use super::acl_log::Event;
 use super::channel::Shared;
 use super::client::Client;
@@ -28,15 +29,6 @@ impl Shared {
     }
 }
 
-/// Whether the default user needs no password. `password` is the configured one.
-pub fn is_default_open(users: &Users, password: Option<&str>) -> bool {
-    match users.acl_users().get(DEFAULT_USER) {
-        None => password.is_none(),
-        Some(user) if user.passwords == Passwords::Configured => user.is_on && password.is_none(),
-        Some(user) => user.is_on && user.passwords == Passwords::Any,
-    }
-}
-
 impl Client {
     pub fn acl_parser(&self, is_known: fn(&str) -> bool) -> Parser {
         let configured = match self.caller.requires_user() {
@@ -50,13 +42,10 @@ impl Client {
     pub fn restrictions(&self) -> CommandResult<Option<Box<Restrictions>>> {
         let renames = &self.channel.shared.acl_settings().renames;
         let users = self.node().guard.current_users();
-        let rules = match self.caller.acl_rules(&users) {
-            Some(user) => Some(&user.permissions).filter(|permissions| !permissions.allows_everything()),
-            None => {
-                // The user may have been deleted since its command was authorized.
-                self.caller.may(Need::Login)?;
-                None
-            }
+        // The user may have been deleted since its command was authorized.
+        let rules = match self.caller.privileges(&users)? {
+            Privileges::Rules(permissions, _) => Some(permissions),
+            Privileges::All | Privileges::Grants(_) => None,
         };
         if rules.is_none() && renames.is_empty() {
             return Ok(None);
@@ -66,18 +55,24 @@ impl Client {
                 "the script did not run: with rename-command or ACL rules, scripts need release 0.1.7 on every member",
             ));
         }
+        let databases = DatabaseChoice {
+            selected: self.caller.database_zero().database_of(&self.bucket).unwrap_or_default(),
+            count: self.node().config.node.resp.databases,
+        };
+        let limits_databases = rules.is_some_and(|rules| rules.selectors().any(|one| one.databases.is_some()));
         Ok(Some(Box::new(Restrictions {
             renames: renames.clone(),
-            user: self.caller.name().unwrap_or(DEFAULT_USER).into(),
+            user: self.caller.user_name().into(),
             permissions: rules.cloned(),
             recorded: Default::default(),
+            databases: limits_databases.then_some(databases),
         })))
     }
 
     /// Adds a denial to the audit log and to `ACL LOG`, and returns its reply.
     pub fn deny(&self, denial: Denial, is_in_script: bool) -> CommandError {
-        let user = self.caller.name().unwrap_or(DEFAULT_USER);
-        self.caller.record_denial(&denial.details(user));
+        let user = self.caller.user_name();
+        self.caller.record_denial(&denial.summary(user));
         let error = CommandError::NoPermission(denial.message(user));
         self.add_to_acl_log(denial, user, is_in_script);
         error
@@ -103,7 +98,8 @@ impl Client {
         if client.is_empty() {
             client = format!("addr={}", self.caller.from());
         }
-        lock(&self.channel.shared.acl_log).add(Event { denial, context, user: user.into() }, client, self.now_ms());
+        let event = Event { denial, context, user: user.into() };
+        lock(&self.channel.shared.acl_log).add(event, self.bucket.clone(), client, self.now_ms());
     }
 
     /// Returns once every node enforces the change. `description` is for the audit log.

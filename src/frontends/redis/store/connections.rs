@@ -7,9 +7,9 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
-use kv_core::access::Grants;
 use kv_core::allowance;
 use kv_core::sync::lock;
+use kv_node::clients::access::Caller;
 use kv_resp::Reply;
 use kv_wire::peer::{ClientFilter, ClientQuery, MatchedClients};
 use std::sync::atomic::Ordering::SeqCst;
@@ -225,9 +225,9 @@ impl Inbox {
         is_interrupted.await.unwrap_or(false)
     }
 
-    /// Those of the connection's current user. `None` if it is unrestricted.
-    pub fn grants(&self) -> Option<Grants> {
-        self.lock().profile.as_ref().map_or(Some(Grants::default()), |profile| profile.caller.as_ref()?.grants())
+    /// The connection's current user, or `None` if it has yet to become the default user with its first command.
+    pub fn caller(&self) -> Option<Caller> {
+        self.lock().profile.as_ref()?.caller.clone()
     }
 
     pub fn invalidate(&self, change: impl FnOnce(&mut Invalidations)) {

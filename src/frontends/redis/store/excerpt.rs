@@ -1,11 +1,11 @@
 //! What `SLOWLOG` and `MONITOR` show of a command.
 
 use bytes::Bytes;
-use kv_core::access::{Need, Right};
+use kv_core::access::Need;
 use kv_core::key::Key;
 use kv_node::clients::access::Caller;
 
-const REDACTED: &str = "(redacted)";
+pub const REDACTED: &str = "(redacted)";
 /// Their arguments may be passwords.
 const SECRET_COMMANDS: [&str; 7] =
     ["auth", "hello", "config|set", "acl|setuser", "acl|getuser", "acl|deluser", "acl|dryrun"];
@@ -44,6 +44,10 @@ pub fn redacted(command: &'static str, count: usize) -> Vec<Bytes> {
 }
 
 /// Unless a command is confined to one key, its arguments may hold the data of any key or channel.
-pub fn may_see_arguments(viewer: &Caller, only_key: Option<&Key>) -> bool {
-    viewer.could(only_key.map_or(Need::All(Right::Read), |key| Need::key(Right::Read, key)))
+pub fn may_see_arguments(viewer: &Caller, command: &str, only_key: Option<&Key>) -> bool {
+    if let Some(key) = only_key {
+        return viewer.could(Need::SeeValue(&key.bucket, &key.name));
+    }
+    let names_channels = ["publish", "subscribe", "numsub"].iter().any(|suffix| command.ends_with(suffix));
+    viewer.could(Need::SeeAllValues) && (!names_channels || viewer.could(Need::SeeAllChannels))
 }

@@ -7,9 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use kv_core::access::{Grants, Need, Right};
+use kv_core::access::{Need, Users};
 use kv_core::msgpack;
 use kv_core::request::{Failure, Kind};
+use kv_node::clients::access::Caller;
 use kv_node::runtime::env::now;
 use kv_node::runtime::tasks;
 use kv_transactions::state::tracking::{FeedPage, FeedPoll, FeedPosition};
@@ -19,6 +20,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until};
 
 use super::client::{Client, unexpected_answer};
+use super::connections::Inbox;
 
 /// The leader must confirm at this interval that nothing has changed.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -82,8 +84,10 @@ struct Poller {
     slot: RequestSlot,
     poll: FeedPoll,
     receiver: u64,
-    /// Of the connection's user at the last poll. `client` keeps the user that enabled tracking.
-    grants: Option<Grants>,
+    /// The connection's user at the last poll. `client` keeps the user that enabled tracking.
+    caller: Caller,
+    /// At the last poll.
+    users: Arc<Users>,
 }
 
 impl Poller {
@@ -94,7 +98,8 @@ impl Poller {
             slot,
             poll: poll.clone(),
             receiver,
-            grants: client.caller.grants(),
+            caller: client.caller.clone(),
+            users: client.node().guard.current_users(),
         };
         Ok(groups.iter().map(|group| poller(group.slot())).collect())
     }
@@ -123,16 +128,23 @@ impl Poller {
 
     /// The names that the receiver may be told. `None` if its cache may hold a key that cannot be named.
     fn visible(&mut self, mut names: Vec<Bytes>) -> Option<Vec<Bytes>> {
-        let Client { channel, bucket, .. } = &*self.client;
-        let may_read = |grants: &Option<Grants>, name: &Bytes| {
-            grants.as_ref().is_none_or(|grants| grants.meet(Need::Key(Right::Read, bucket, name)))
-        };
-        if std::mem::replace(&mut self.grants, channel.inbox.grants()) != self.grants {
+        let Client { channel, bucket, caller, .. } = &*self.client;
+        let user_of = |inbox: &Inbox| inbox.caller().unwrap_or_else(|| caller.as_anonymous());
+        let earlier_caller = std::mem::replace(&mut self.caller, user_of(&channel.inbox));
+        let earlier_users = std::mem::replace(&mut self.users, channel.node.guard.current_users());
+        // The cache may hold keys that the user can no longer be told of.
+        if self.caller.privileges(&self.users) != earlier_caller.privileges(&earlier_users) {
             return None;
         }
-        names.retain(|name| may_read(&self.grants, name));
-        let of_receiver = channel.shared.connections.get(self.receiver).and_then(|inbox| inbox.grants());
-        names.iter().all(|name| may_read(&of_receiver, name)).then_some(names)
+        let is_broadcast = !self.poll.prefixes.is_empty();
+        if is_broadcast {
+            names.retain(|name| self.caller.could(Need::SeeName(bucket, name)));
+        }
+        // Without a receiver, the client is told that its redirection is broken.
+        let Some(receiver) = channel.shared.connections.get(self.receiver) else { return Some(names) };
+        let viewers = [&self.caller, &user_of(&receiver)];
+        let is_visible = |name: &Bytes| viewers.iter().all(|viewer| viewer.could(Need::SeeName(bucket, name)));
+        names.iter().all(is_visible).then_some(names)
     }
 
     async fn next_page(&self) -> Result<FeedPage, Failure> {

@@ -223,15 +223,14 @@ impl Client {
         let slot = self.channel.slot(&self.bucket, shard)?;
         let began = now();
         let may_block = interrupt.is_some();
-        let context = self.caller.grants().map(|grants| denials::encode_context(&grants));
+        let context = self.caller.grants_in(&self.bucket).map(|grants| denials::encode_context(&grants));
+        let has_grants = context.is_some();
         let request = LeaderRequest::new(Language::Redis, context.unwrap_or_default(), steps);
         let request = LeaderRequest { tracker: self.tracker, no_touch: self.no_touch, ..request };
         let submission = Submission { request, kind, options: &self.options, deadline: None, interrupt };
         let mut submitted = pin!(slot.submit(submission));
         let mut result = poll_fn(|cx| containment::outside(|| submitted.as_mut().poll(cx))).await;
-        if !self.caller.is_unrestricted()
-            && let Ok(LeaderReplies { replies, .. }) = &mut result
-        {
+        if has_grants && let Ok(LeaderReplies { replies, .. }) = &mut result {
             denials::detach(replies, &self.caller);
         }
         let took = (!may_block).then(|| began.elapsed());

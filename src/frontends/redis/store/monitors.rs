@@ -46,7 +46,7 @@ impl Monitors {
         for (viewer, inbox) in self.by_id.read().unwrap_or_else(PoisonError::into_inner).values() {
             if !viewer.could(Need::All(Right::Watch)) {
                 inbox.kill();
-            } else if may_see_arguments(viewer, only_key.as_ref()) {
+            } else if may_see_arguments(viewer, command, only_key.as_ref()) {
                 inbox.push_monitored(&whole, bytes_max);
             } else {
                 inbox.push_monitored(&line(prefix, &redacted(command, words.len())), bytes_max);

@@ -16,7 +16,7 @@ use kv_resp::Reply;
 use kv_wire::peer::TopicKind;
 use serde::{Deserialize, Serialize};
 
-use super::acl::{Denial, Renames};
+use super::acl::{DatabaseChoice, Denial, Renames};
 
 /// The sources that have arrived with requests. Programs run without a handle to their node, and a digest means the
 /// same on every node, so this belongs to the process. `SCRIPT EXISTS` and `SCRIPT FLUSH` do not concern it.
@@ -60,6 +60,9 @@ pub struct Restrictions {
     pub permissions: Option<Permissions>,
     /// The denials that the client's node has logged.
     pub recorded: BTreeSet<Denial>,
+    /// Only if a rule limits the databases, which release 0.1.7 does not support.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub databases: Option<DatabaseChoice>,
 }
 
 pub struct Source<'a> {

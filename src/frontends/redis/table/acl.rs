@@ -14,7 +14,7 @@ pub const COMMANDS: &[Command] = &[Command::new("acl", -2, Login, "", Container(
 const ACL: &[Command] = &[
     Command::new("acl|whoami", 2, Login, "", Session(connection::whoami)),
     Command::new("acl|setuser", -3, ADMIN, "user [rule ...]", Handler::Acl(Acl::SetUser))
-        .note("Stores the user in the cluster. Refuses selectors, and patterns other than `prefix*`."),
+        .note("Stores the user in the cluster."),
     Command::new("acl|getuser", 3, ADMIN, "user", Task(acl::get_user)),
     Command::new("acl|deluser", -3, ADMIN, "user [user ...]", Task(acl::delete_users)),
     Command::new("acl|list", 2, ADMIN, "", Task(acl::list)),

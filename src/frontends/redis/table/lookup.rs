@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kv_core::hash::HashMap;
 use kv_node::NodeHandle;
 use kv_node::redis::Feature;
-use kv_wire::capabilities::Capabilities;
+use kv_wire::capabilities::{ACL_SELECTORS, Capabilities};
 
 use super::collections::INTERNAL;
 use super::command::{Command, Flag, Handler};
@@ -33,7 +33,10 @@ pub fn indexed() -> impl Iterator<Item = &'static Command> {
 pub fn capabilities(node: &NodeHandle) -> Capabilities {
     // Tools rely on this before they write users with rules.
     let is_usable = |command: &&Command| command.name != "acl|setuser" || node.redis.gate.allows(Feature::Version9);
-    let commands = indexed().filter(is_usable).map(|command| command.name.into()).collect();
+    let mut commands = Vec::from_iter(indexed().filter(is_usable).map(|command| command.name.into()));
+    if node.redis.gate.allows(Feature::Version10) {
+        commands.push(ACL_SELECTORS.into());
+    }
     let ordinary = node.env.settings().limits(false);
     let transactional = node.env.settings().limits(true);
     Capabilities { commands, databases: node.config.node.resp.databases, ordinary, transactional }

@@ -28,4 +28,4 @@ pub use categories::{CATEGORIES, commands_in, is_known};
 pub use command::{Access, Acl, Command, Control, Flag, Gather, Handler, Join, Scripting};
 pub use introspection::introspect;
 pub use lookup::{Call, capabilities, find, find_step, indexed, position, resolve};
-pub use permissions::{check_rules, check_rules_once};
+pub use permissions::{allows_single_key, check_rules, check_rules_once};

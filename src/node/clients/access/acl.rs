@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::Cache;
-use kv_core::access::Users;
-use kv_core::access::acl::NEEDS_UPGRADE;
+use kv_core::access::acl::{NEEDS_UPGRADE, Passwords, SELECTORS_NEED_UPGRADE};
+use kv_core::access::{Denied, Digest, Users};
 use kv_core::id::NodeId;
 use kv_core::sync::lock;
+use kv_wire::access::Secret;
 use kv_wire::tree::TreeFailure;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -36,6 +37,39 @@ impl Guard {
     #[doc(hidden)]
     pub fn current_users(&self) -> Arc<Users> {
         self.users.load_full()
+    }
+
+    /// Whether the default user needs no password.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_default_open(&self, users: &Users) -> bool {
+        self.check_default_login(users, None).is_ok()
+    }
+
+    /// Whether an anonymous client of any port has every permission.
+    #[doc(hidden)]
+    pub fn is_open(&self) -> bool {
+        let users = self.users.load();
+        !self.is_locked && self.is_default_open(&users) && users.default_user().permissions.allows_everything()
+    }
+
+    /// Whether the default user is on, and this is one of its passwords.
+    #[doc(hidden)]
+    pub fn accepts_default_password(&self, secret: &Secret) -> bool {
+        let users = self.users.load();
+        let user = users.default_user();
+        user.is_on && user.passwords_with(&self.configured_passwords).listed().contains(&secret.digest())
+    }
+
+    #[inline]
+    pub(super) fn check_default_login(&self, users: &Users, secret: Option<&Digest>) -> Result<(), Denied> {
+        let user = users.default_user();
+        match (user.passwords_with(&self.configured_passwords), secret) {
+            (Passwords::Any, _) if user.is_on => Ok(()),
+            (passwords, Some(secret)) if user.is_on && passwords.accept(secret) => Ok(()),
+            (_, Some(_)) => Err(Denied::WrongSecret),
+            (_, None) => Err(Denied::Nameless),
+        }
     }
 
     #[doc(hidden)]
@@ -70,8 +104,13 @@ impl NodeHandle {
         self.redis.gate.settled().await;
         let checked = |users: &mut Users| {
             change(users)?;
-            let is_supported = users.acl_users().is_empty() || self.redis.gate.allows(Feature::Version9);
-            if is_supported { Ok(()) } else { Err(NEEDS_UPGRADE.into()) }
+            if !users.acl_users().is_empty() && !self.redis.gate.allows(Feature::Version9) {
+                return Err(NEEDS_UPGRADE.into());
+            }
+            if users.needs_selectors_field() && !self.redis.gate.allows(Feature::Version10) {
+                return Err(SELECTORS_NEED_UPGRADE.into());
+            }
+            Ok(())
         };
         let users = self.gateway.update_users(&checked, until).await?;
         while self.guard.users.load().version < users.version {

@@ -79,3 +79,32 @@ impl Audit {
         *events
     }
 }
+
+/// Removes the key or prefix from the reason of a denial, because a key may be a secret, such as the ID of a session.
+/// The reason is text because it may come from the leader of a bucket.
+pub(super) fn without_key(reason: &str) -> String {
+    let Some((permission, subject)) = reason.split_once(" on ") else { return reason.into() };
+    let Some((kind @ ("key" | "prefix"), rest)) = subject.split_once(" '") else { return reason.into() };
+    // Quotes within a name are escaped.
+    let bucket = rest.rsplit_once("' of bucket '").map(|(_, bucket)| format!(" of bucket '{bucket}"));
+    format!("{permission} on a {kind}{}", bucket.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_core::access::{Need, Right};
+
+    use super::*;
+
+    #[test]
+    fn a_denial_is_logged_without_its_key() {
+        let name = b"secret' of bucket 'secret on key 'secret";
+        for (need, expected) in [
+            (Need::Key(Right::Read, b"b", name), "lacks read on a key of bucket 'b'"),
+            (Need::Listing(b"b", name), "lacks read on a prefix of bucket 'b'"),
+            (Need::Bucket(Right::Write, b"b"), "lacks write on all of bucket 'b'"),
+        ] {
+            assert_eq!(without_key(&format!("lacks {need}")), expected);
+        }
+    }
+}

@@ -1,13 +1,11 @@
-//! The identity and permissions of a connection's client.
+//! The identity of a connection's client.
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Once};
 
-use bytes::Bytes;
-use kv_core::access::acl::{AclUser, DEFAULT_USER, within_databases};
-use kv_core::access::{Denied, Digest, Grants, Need, Users, is_name};
-use kv_core::database::DatabaseZero;
+use kv_core::access::acl::{DEFAULT_USER, Passwords};
+use kv_core::access::{Denied, Digest, Users, is_name};
 use kv_core::mutant;
 use kv_wire::access::{Login, Straggler, is_password_hash};
 use kv_wire::net::Stream;
@@ -15,12 +13,12 @@ use kv_wire::tls::Holder;
 
 use super::Guard;
 use super::activity::Activity;
-use super::audit::Event;
+use super::audit::{Event, without_key};
 use super::passwords::Lookup;
 
 /// A client's self-reported program name is truncated to this length.
 const PROGRAM_CHARS_MAX: usize = 64;
-/// The name of the only listener that enforces ACL rules.
+/// The name of the only listener that authorizes each command as a whole.
 pub const REDIS_LISTENER: &str = "resp";
 
 /// The identity under which requests are made. Cheap to clone.
@@ -32,6 +30,8 @@ pub struct Caller(Arc<Inner>);
 struct Inner {
     connection: Arc<Connection>,
     identity: Identity,
+    /// See [`kv_core::access::RuleScope::is_command_authorized`].
+    is_command_authorized: bool,
     /// This caller's entry in the straggler list, released on drop.
     straggler: Option<Straggler>,
     /// A restore sends one request per key but gets a single audit log line.
@@ -52,6 +52,7 @@ pub struct PortPolicy {
 struct Connection {
     guard: Arc<Guard>,
     door: &'static str,
+    is_redis: bool,
     from: SocketAddr,
     is_encrypted: bool,
     policy: PortPolicy,
@@ -59,10 +60,14 @@ struct Connection {
     activity: Activity,
 }
 
-enum Identity {
+#[derive(Clone)]
+pub(super) enum Identity {
     Unauthenticated,
-    /// Admitted without credentials by a node that does not require authentication.
-    Anonymous,
+    /// The user `default`, on a port that requires no user. The Redis listener checks its password itself.
+    Default {
+        /// `None` if the client is anonymous.
+        secret: Option<Digest>,
+    },
     /// Authenticated by an administrator certificate.
     Administrator(String),
     User {
@@ -75,7 +80,7 @@ enum Identity {
     /// A user with ACL rules.
     Acl {
         name: String,
-        /// See [`AclUser::id`].
+        /// See [`kv_core::access::acl::AclUser::id`].
         id: u64,
         /// `None` if authenticated by certificate.
         secret: Option<Digest>,
@@ -99,13 +104,34 @@ impl Caller {
         let holder = stream.holder().filter(|_| !policy.ignores_certificates);
         let is_encrypted = matches!(stream, Stream::Encrypted(_));
         let activity = Activity::new(guard.stats.clone(), door, from);
-        let connection = Connection { guard: guard.clone(), door, from, is_encrypted, policy, holder, activity };
+        let is_redis = door == REDIS_LISTENER;
+        let connection =
+            Connection { guard: guard.clone(), door, is_redis, from, is_encrypted, policy, holder, activity };
         Caller::on(Arc::new(connection), Identity::Unauthenticated, None)
     }
 
     fn on(connection: Arc<Connection>, identity: Identity, straggler: Option<Straggler>) -> Caller {
         straggler.iter().for_each(|straggler| connection.guard.stragglers.connected(straggler.clone()));
-        Caller(Arc::new(Inner { connection, identity, straggler, restores: Once::new() }))
+        let is_command_authorized = connection.is_redis;
+        Caller(Arc::new(Inner { connection, identity, is_command_authorized, straggler, restores: Once::new() }))
+    }
+
+    /// The same caller, for the requests of a Redis command that has been authorized as a whole.
+    #[doc(hidden)]
+    pub fn for_authorized_command(&self) -> Caller {
+        Caller(Arc::new(Inner {
+            connection: self.0.connection.clone(),
+            identity: self.0.identity.clone(),
+            is_command_authorized: true,
+            straggler: None,
+            restores: Once::new(),
+        }))
+    }
+
+    /// Stands for a client of the same port that will become the default user with its first command.
+    #[doc(hidden)]
+    pub fn as_anonymous(&self) -> Caller {
+        Caller::on(self.0.connection.clone(), Identity::ANONYMOUS, None)
     }
 
     /// An unauthenticated caller on the same connection.
@@ -137,7 +163,7 @@ impl Caller {
         let user = |name: &String, secret: Option<Digest>| {
             let users = guard.users.load_full();
             if let Some(user) = users.acl_users().get(name) {
-                self.admit(name, user, secret.as_ref()).map_err(|denied| self.refuse(Some(name), denied))?;
+                self.check_acl_login(user, secret.as_ref()).map_err(|denied| self.refuse(Some(name), denied))?;
                 return Ok(Identity::Acl { name: name.clone(), id: user.id, secret });
             }
             users.grants(name, secret.as_ref()).map_err(|denied| {
@@ -147,6 +173,9 @@ impl Caller {
             Ok(Identity::User { name: name.clone(), secret, frozen: mutant!(JudgeAtLoginOnly).then_some(users) })
         };
         let (identity, by) = match (login, holder) {
+            (Some(login), _) if self.is_default_login(login) => {
+                (Identity::Default { secret: Some(login.secret.digest()) }, "secret")
+            }
             (Some(login), _) => {
                 let digest = match guard.passwords.look_up(login) {
                     Lookup::Match(stored) => stored,
@@ -159,40 +188,52 @@ impl Caller {
                 (Identity::Administrator(holder.name.clone()), "an administrator's certificate")
             }
             (None, Some(holder)) => (user(&holder.name, None)?, "certificate"),
-            (None, None) if self.requires_user() => return Err(self.refuse(None, Denied::Nameless)),
-            (None, None) => return Ok(self.known_as(Identity::Anonymous, program)),
+            (None, None) if self.admits_anonymous() => return Ok(self.known_as(Identity::ANONYMOUS, program)),
+            (None, None) => return Err(self.refuse(None, Denied::Nameless)),
         };
         let caller = self.known_as(identity, program);
         caller.record(Event::Login, caller.name(), format_args!("by {by}"));
         Ok(caller)
     }
 
-    fn admit(&self, name: &str, user: &AclUser, secret: Option<&Digest>) -> Result<(), Denied> {
-        if !self.is_redis_client() {
-            return user.grants_outside_redis(name, secret).map(drop);
+    fn admits_anonymous(&self) -> bool {
+        let guard = self.guard();
+        !self.requires_user() && (self.is_redis_client() || guard.is_default_open(&guard.users.load()))
+    }
+
+    /// Whether the login is a valid one of the default user, on a port that requires no user.
+    fn is_default_login(&self, login: &Login) -> bool {
+        if login.user != DEFAULT_USER || self.requires_user() || self.is_redis_client() {
+            return false;
         }
-        let is_admitted = user.is_on && secret.is_none_or(|secret| user.passwords.accept(secret));
-        if is_admitted { Ok(()) } else { Err(Denied::WrongSecret) }
-    }
-
-    fn is_redis_client(&self) -> bool {
-        self.0.connection.door == REDIS_LISTENER
-    }
-
-    /// The rules of a Redis client. An anonymous one is the default user.
-    #[doc(hidden)]
-    pub fn acl_rules<'a>(&self, users: &'a Users) -> Option<&'a AclUser> {
-        match &self.0.identity {
-            Identity::Anonymous => users.acl_users().get(DEFAULT_USER),
-            Identity::Acl { name, id, .. } => users.acl_users().get(name).filter(|user| user.id == *id),
-            _ => None,
+        let guard = self.guard();
+        let users = guard.users.load();
+        // `kv-cli user` can create a user of this name. An open node must not let its logins escape its grants.
+        let has_grants = users.by_name.contains_key(DEFAULT_USER) && !users.acl_users().contains_key(DEFAULT_USER);
+        if has_grants && guard.is_default_open(&users) {
+            return false;
         }
+        guard.check_default_login(&users, Some(&login.secret.digest())).is_ok()
     }
 
-    /// Whether ACL rules keep a Redis client from receiving the messages of this channel.
-    pub(crate) fn is_denied_channel(&self, channel: &[u8]) -> bool {
-        let users = self.0.connection.guard.users.load();
-        self.acl_rules(&users).is_some_and(|user| !user.permissions.allows_channel(channel))
+    #[inline]
+    pub(super) fn guard(&self) -> &Guard {
+        &self.0.connection.guard
+    }
+
+    #[inline]
+    pub(super) fn identity(&self) -> &Identity {
+        &self.0.identity
+    }
+
+    #[inline]
+    pub(super) fn is_redis_client(&self) -> bool {
+        self.0.connection.is_redis
+    }
+
+    #[inline]
+    pub(super) fn is_command_authorized(&self) -> bool {
+        self.0.is_command_authorized
     }
 
     /// Authenticates the caller as a node of `cluster`, or of any cluster if that is `None`. Keep the returned caller
@@ -201,7 +242,7 @@ impl Caller {
         self.is_heard()?;
         match &self.0.connection.holder {
             Some(holder) if holder.is_node(cluster) => Ok(self.clone()),
-            None if !self.0.connection.guard.is_locked => Ok(self.known_as(Identity::Anonymous, program)),
+            None if !self.0.connection.guard.is_locked => Ok(self.known_as(Identity::ANONYMOUS, program)),
             holder => Err(self.refuse(holder.as_ref().map(|holder| holder.name.as_str()), Denied::NoNode)),
         }
     }
@@ -209,7 +250,7 @@ impl Caller {
     fn known_as(&self, identity: Identity, program: &str) -> Caller {
         let connection = self.0.connection.clone();
         let lacks_tls = !connection.is_encrypted && !connection.policy.allows_plaintext;
-        let lacks_user = matches!(identity, Identity::Anonymous) && !connection.policy.allows_anonymous;
+        let lacks_user = matches!(identity, Identity::Default { .. }) && !connection.policy.allows_anonymous;
         let straggles = connection.guard.tls.is_some() && (lacks_tls || lacks_user);
         let straggler = straggles.then(|| Straggler {
             from: connection.from.ip(),
@@ -220,86 +261,11 @@ impl Caller {
         Caller::on(connection, identity, straggler)
     }
 
-    /// Checks a permission against the current users. A denial is logged and counted.
-    #[inline]
-    pub fn may(&self, need: Need) -> Result<(), Denied> {
-        if self.is_unrestricted() { Ok(()) } else { self.check_grants(need) }
-    }
-
-    /// Whether the caller has every permission, whatever happens to the users.
+    /// Records a denial in the audit log.
     #[doc(hidden)]
-    #[inline]
-    pub fn is_unrestricted(&self) -> bool {
-        matches!(self.0.identity, Identity::Anonymous | Identity::Administrator(_))
-    }
-
-    fn check_grants(&self, need: Need) -> Result<(), Denied> {
-        let denied = match self.meets(need) {
-            Ok(true) => return Ok(()),
-            Ok(false) => Denied::NotGranted { user: self.name().unwrap_or_default().into(), need: need.to_string() },
-            Err(denied) => denied,
-        };
-        self.record(Event::Denied, self.name(), format_args!("{denied}"));
-        Err(denied)
-    }
-
-    /// Records a denial by another node, which has checked the caller's [grants](Caller::grants).
-    #[doc(hidden)]
+    #[cold]
     pub fn record_denial(&self, reason: &str) {
-        self.record(Event::Denied, self.name(), format_args!("{}", reason.replace(char::is_control, " ")));
-    }
-
-    /// Like [`Caller::may`], but without logging. Used to filter results that the caller did not ask for by name.
-    pub fn could(&self, need: Need) -> bool {
-        self.meets(need).unwrap_or(false)
-    }
-
-    fn meets(&self, need: Need) -> Result<bool, Denied> {
-        let has_key_patterns = matches!(self.0.identity, Identity::Acl { .. }) && !self.is_redis_client();
-        let is_in_scope = !has_key_patterns || within_databases(need, self.database_zero());
-        self.with_grants(|grants| is_in_scope && grants.meet(need))
-    }
-
-    pub(crate) fn database_zero(&self) -> DatabaseZero {
-        self.0.connection.guard.database_zero.borrow().unwrap_or_default()
-    }
-
-    /// The current grants, for another node to check. `None` if the caller is unrestricted.
-    #[doc(hidden)]
-    pub fn grants(&self) -> Option<Grants> {
-        (!self.is_unrestricted()).then(|| self.with_grants(Grants::clone).unwrap_or_default())
-    }
-
-    /// See [`Grants::readable`].
-    pub(super) fn readable(&self, bucket: &[u8], prefix: &[u8]) -> Result<Vec<Bytes>, Denied> {
-        self.may(Need::Listing(bucket, prefix))?;
-        self.with_grants(|grants| grants.readable(bucket, prefix))
-    }
-
-    fn with_grants<T>(&self, look: impl FnOnce(&Grants) -> T) -> Result<T, Denied> {
-        let guard = &self.0.connection.guard;
-        match &self.0.identity {
-            Identity::Unauthenticated => Err(Denied::Nameless),
-            Identity::Anonymous | Identity::Administrator(_) => Ok(look(&guard.everything)),
-            Identity::User { name, secret, frozen } => {
-                let current = guard.users.load();
-                let users = frozen.as_ref().unwrap_or(&current);
-                // Rules have replaced the user. A client with a certificate would otherwise stay outside of them.
-                if users.acl_users().contains_key(name) {
-                    return Err(Denied::Revoked);
-                }
-                users.grants(name, secret.as_ref()).map(look)
-            }
-            Identity::Acl { name, secret, .. } => {
-                let users = guard.users.load();
-                let user = self.acl_rules(&users).ok_or(Denied::Revoked)?;
-                // As in Redis, only the deletion of its user ends a Redis client's login.
-                if self.is_redis_client() {
-                    return Ok(look(&guard.everything));
-                }
-                user.grants_outside_redis(name, secret.as_ref()).map(|grants| look(&grants))
-            }
-        }
+        self.record(Event::Denied, self.name(), format_args!("{}", without_key(reason).replace(char::is_control, " ")));
     }
 
     /// Records an administrative change and its result in the audit log.
@@ -327,13 +293,19 @@ impl Caller {
     fn record(&self, event: Event, name: Option<&str>, what: fmt::Arguments) {
         let Connection { guard, from, door, .. } = &*self.0.connection;
         // An invalid user name may be a secret sent in the wrong field, so it is not logged.
-        let name = name.map_or("-", |name| if is_name(name) { name } else { "?" });
+        let name = name.map_or("-", |name| if is_name(name) || guard.knows(name) { name } else { "?" });
         guard.audit.record(event, format_args!("user={name} from={from} door={door}: {what}"));
     }
 
     /// The authenticated name, if any.
     pub fn name(&self) -> Option<&str> {
         self.0.identity.name()
+    }
+
+    /// An anonymous client is the default user.
+    #[doc(hidden)]
+    pub fn user_name(&self) -> &str {
+        self.name().unwrap_or(DEFAULT_USER)
     }
 
     /// Whether the caller has not authenticated yet.
@@ -364,14 +336,18 @@ impl Caller {
 /// Unlike a generated secret, a password that a client sends in the wrong field can look like a user name.
 fn may_be_password(name: &str, guard: &Guard, users: &Users) -> bool {
     let mut secrets = users.by_name.values().flat_map(|user| &user.secrets);
-    let has_passwords = guard.has_shared_password || !users.acl_users().is_empty() || secrets.any(is_password_hash);
+    let has_passwords =
+        guard.configured_passwords != Passwords::Any || !users.acl_users().is_empty() || secrets.any(is_password_hash);
     !users.by_name.contains_key(name) && has_passwords
 }
 
 impl Identity {
+    const ANONYMOUS: Identity = Identity::Default { secret: None };
+
     fn name(&self) -> Option<&str> {
         match self {
-            Identity::Unauthenticated | Identity::Anonymous => None,
+            Identity::Unauthenticated | Identity::Default { secret: None } => None,
+            Identity::Default { .. } => Some(DEFAULT_USER),
             Identity::Administrator(name) | Identity::User { name, .. } | Identity::Acl { name, .. } => Some(name),
         }
     }

@@ -2,16 +2,13 @@
 //!
 //! 1. A listener creates an unauthenticated [`Caller`] for each connection. It has no permissions.
 //! 2. The caller [authenticates](crate::NodeHandle::log_in) with a user name and secret or with a client certificate. A
-//!    node that does not require authentication also admits anonymous callers. The listener first waits for the slow
-//!    hash of a password that is not cached (`passwords`).
+//!    node that does not require TLS also admits anonymous callers as the user `default`, until that has a password.
+//!    The listener first waits for the slow hash of a password that is not cached (`passwords`).
 //! 3. The listener makes each request on behalf of a caller (`requests`), and [`Caller::may`] checks it against the
-//!    current users. Users are published as a snapshot, like the ring, so a check sends no message and a change applies
-//!    immediately to open connections.
+//!    current users (`authorization`). Users are published as a snapshot, like the ring, so a check sends no message
+//!    and a change applies immediately to open connections.
 //! 4. Logins, denials and administrative changes go to the `audit` log. A node with TLS that does not require
 //!    authentication yet lists the clients that the requirement would lock out (`stragglers`).
-//!
-//! On the Redis port, the listener checks each command of a user with ACL rules (`acl`), and its requests need no
-//! grants.
 //!
 //! A forwarded request is authorized only by the node that first received it. Certificates are verified only during the
 //! TLS handshake.
@@ -19,6 +16,7 @@
 mod acl;
 mod activity;
 mod audit;
+mod authorization;
 mod caller;
 mod client_requests;
 mod passwords;
@@ -33,9 +31,9 @@ use std::sync::{Arc, Mutex};
 pub use acl::UsersCache;
 pub use caller::{Caller, PortPolicy, REDIS_LISTENER};
 use kv_config::NodeConfig;
-use kv_core::access::Grants;
+use kv_core::access::acl::Passwords;
 use kv_core::database::DatabaseZero;
-use kv_wire::access::DoorsReport;
+use kv_wire::access::{DoorsReport, passwords_of};
 use kv_wire::tls::Tls;
 use tokio::sync::watch;
 
@@ -54,12 +52,10 @@ pub struct Guard {
     /// Has a receiver for each blocked command that was authorized under the current users.
     blocked: Mutex<watch::Sender<()>>,
     passwords: Arc<PasswordVerifier>,
-    /// The grants of administrators and of admitted anonymous callers.
-    everything: Grants,
     tls: Option<Tls>,
     is_locked: bool,
-    /// Whether `resp.password` is set.
-    has_shared_password: bool,
+    /// What `resp.password` stands for.
+    configured_passwords: Passwords,
     audit: Audit,
     stats: Arc<Stats>,
     stragglers: Stragglers,
@@ -75,10 +71,9 @@ impl Guard {
             users,
             database_zero: watch::Sender::default(),
             blocked: Mutex::default(),
-            everything: Grants::all(),
             tls: config.tls.clone(),
             is_locked: config.is_locked(),
-            has_shared_password: config.resp.password.is_some(),
+            configured_passwords: passwords_of(config.resp.password.as_deref()),
             audit: Audit::new(stats.clone()),
             stats,
             stragglers: Stragglers::default(),

@@ -124,7 +124,8 @@ impl NodeHandle {
     /// Lists one page of the keys that the caller may read, including deleted keys if `deleted` is set.
     ///
     /// Forbidden keys must not be scanned at all, because a cursor reveals the last key scanned. Each partition is
-    /// therefore listed once per readable prefix, in prefix order.
+    /// therefore listed once per readable prefix, in prefix order. Only a user with ACL rules, which needs `SCAN` for
+    /// this and so may know all names, scans more than it may read.
     ///
     /// # Errors
     /// A denial if the caller may read none of the keys, and the errors of [`List`].
@@ -137,7 +138,22 @@ impl NodeHandle {
         deadline: Moment,
     ) -> Result<ListPage, Failure> {
         self.config.node.limits.object.check_prefix(&request.bucket, &request.prefix)?;
-        let prefixes = caller.readable(&request.bucket, &request.prefix)?;
+        let prefixes = caller.listed_prefixes(&request.bucket, &request.prefix)?;
+        let bucket = request.bucket.clone();
+        let mut page = self.list_prefixes(&prefixes, request, deleted, deadline).await?;
+        if !caller.could(Need::Bucket(Right::Read, &bucket)) {
+            page.keys.retain(|key| caller.could(Need::Key(Right::Read, &bucket, &key.name)));
+        }
+        Ok(page)
+    }
+
+    async fn list_prefixes(
+        &self,
+        prefixes: &[Bytes],
+        request: ListRequest,
+        deleted: bool,
+        deadline: Moment,
+    ) -> Result<ListPage, Failure> {
         let partitions = self.ring.load().ring.partitions();
         let from = request.cursor.as_ref().map_or(Ok(Cursor::START), |cursor| Cursor::decode(cursor, partitions));
         let from = from.map_err(|bad| Failure::Invalid(bad.to_string()))?;
@@ -245,7 +261,7 @@ impl NodeHandle {
         for report in &mut reports.nodes {
             let slow = report.slowest.iter_mut().map(|slow| &mut slow.key);
             for key in report.keys.iter_mut().map(|(key, _)| key).chain(slow) {
-                key.take_if(|key| !caller.could(Need::key(Right::Read, key)));
+                key.take_if(|key| !caller.could(Need::SeeName(&key.bucket, &key.name)));
             }
         }
         Ok(reports)

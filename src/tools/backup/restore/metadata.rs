@@ -97,7 +97,7 @@ async fn restore_users(
         return save(tree, history).await.map(|()| current);
     }
     if !merged.acl_users().is_empty() {
-        check_support(tree.client).await?;
+        check_support(tree.client, merged.needs_selectors_field()).await?;
     }
     merged.version = current.version + VERSION_STEP;
     history.value.complete_at(sources, &current, merged.version);

@@ -119,7 +119,8 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
     let is_changed = wanted != *current;
     if is_changed || !options.access.settings.renames.is_empty() {
         let deadline = now() + CONNECT_TIME;
-        while !node.redis.gate.allows(Feature::Version9) && now() < deadline {
+        let feature = if wanted.needs_selectors_field() { Feature::Version10 } else { Feature::Version9 };
+        while !node.redis.gate.allows(feature) && now() < deadline {
             sleep(POLL).await;
         }
     }

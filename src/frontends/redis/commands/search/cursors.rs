@@ -19,7 +19,11 @@ const NOT_FOUND: CommandError = CommandError::Coded(std::borrow::Cow::Borrowed(
 ));
 
 fn owner(client: &Client, index: &[u8]) -> Owner {
-    Owner { bucket: client.bucket.clone(), index: Bytes::copy_from_slice(index), grants: client.caller.grants() }
+    Owner {
+        bucket: client.bucket.clone(),
+        index: Bytes::copy_from_slice(index),
+        grants: client.caller.grants_in(&client.bucket),
+    }
 }
 
 pub(super) async fn open(

@@ -62,7 +62,7 @@ pub fn change(arguments: &mut Arguments, session: &Session) -> CommandResult<Tas
             client.repeat_after_resharding(async || drop_with_documents(&client, &name).await).await?;
             indexes::complete_change(&groups).await?;
         } else {
-            let result = indexes::change(&groups, change, client.caller.grants()).await?;
+            let result = indexes::change(&groups, change, client.caller.grants_in(&client.bucket)).await?;
             result.inspect_err(|reply| denials::audit(reply, &client.caller)).map_err(coded)?;
         }
         Ok(Reply::OK)

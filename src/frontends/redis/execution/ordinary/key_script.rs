@@ -108,13 +108,16 @@ struct ScriptRun<'a, 'e> {
 impl ScriptRun<'_, '_> {
     fn call(&mut self, words: &[Bytes], reply_use: ReplyUse) -> CommandResult {
         let ScriptRun { script, draft: entry, published, room, server, began } = self;
+        if reply_use == ReplyUse::PermissionOnly {
+            return Ok(Reply::Integer(server.allowed_call(words)?.is_some().into()));
+        }
         let call = resolve_in_script(words, script.is_read_only, server)?;
         if let [Flag::Publishes(kind)] = call.command.flags {
             published.add(*kind, words)?;
-            return match reply_use {
-                ReplyUse::Kept => server.count_receivers(*kind, &words[1]),
-                ReplyUse::Discarded => Ok(Reply::Null),
-            };
+            if reply_use == ReplyUse::Discarded {
+                return Ok(Reply::Null);
+            }
+            return server.count_receivers(*kind, &words[1]);
         }
         if call.reads_any_key() || call.keys().any(|key| script.key.as_ref() != Some(key)) {
             let advice = transactions_advice(b"BUCKET");

@@ -9,7 +9,6 @@ use futures_util::future::{LocalBoxFuture, pending, ready};
 use kv_core::access::{Need, Right};
 use kv_core::{allowance, containment, msgpack};
 use kv_lua::{self as lua, Budget, Invocation, ReplyUse};
-use kv_node::redis::broker;
 use kv_node::runtime::workers::Workers;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::{self, Strings};
@@ -23,7 +22,7 @@ use crate::commands::multi::Keyspace;
 use crate::commands::pubsub::check_size;
 use crate::commands::{search, transfer};
 use crate::error::{CommandError, CommandResult, aborted};
-use crate::execution::authorization::check_keys;
+use crate::execution::authorization::check_grants;
 use crate::execution::blocked::{awaits_new_stream, kind, narrow};
 use crate::execution::full_bucket::{ScriptCheck, check_call};
 use crate::execution::join::Joiner;
@@ -274,6 +273,10 @@ fn call_from_script(
     room: &mut ScriptCheck,
     server: &mut ServerCommands,
 ) -> CommandResult {
+    if reply_use == ReplyUse::PermissionOnly {
+        let is_allowed = server.allowed_call(words)?.is_some_and(|call| is_granted(database, &call));
+        return Ok(Reply::Integer(is_allowed.into()));
+    }
     let call = resolve_in_script(words, is_read_only, server)?;
     containment::set_activity(call.command.name);
     if let [Flag::Publishes(kind)] = call.command.flags {
@@ -295,14 +298,19 @@ fn call_from_script(
     }
     if database.grants.is_some() {
         let setting = database.transaction.setting(&database.settings.limits);
-        check_keys(&call, &database.settings.bucket, || setting, |need| database.require(need))?;
+        check_grants(&call, &database.settings.bucket, || setting, |need| database.require(need))?;
     }
     room.check(&call)?;
     run(database, call)
 }
 
+fn is_granted(database: &Database, call: &Call) -> bool {
+    let setting = database.transaction.setting(&database.settings.limits);
+    check_grants(call, &database.settings.bucket, || setting, |need| database.could(need).ok_or(())).is_ok()
+}
+
 fn publish(database: &mut Database, kind: TopicKind, words: &[Bytes]) -> CommandResult<usize> {
-    database.require(broker::need(Right::Write, &words[1]))?;
+    database.require(Need::channel(Right::Write, &words[1]))?;
     check_size(&words[1], &words[2], &database.settings.limits)?;
     database.access(|transaction| transaction.publish((kind, words[1].clone(), words[2].clone())))
 }
