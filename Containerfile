@@ -1,4 +1,4 @@
-# podman build -t kv . && podman run --rm -p 8000:8000 -p 8098:8098 -p 6380:6380 kv
+# podman build -t kv . && podman run --rm -v kv:/var/lib/kv -p 8000:8000 -p 8098:8098 -p 6380:6380 kv
 # After `make dist`, `--build-arg PROGRAMS=dist` takes the programs from its archive instead of compiling them.
 ARG PROGRAMS=build
 
@@ -54,6 +54,7 @@ WORKDIR /var/lib/kv
 VOLUME /var/lib/kv
 EXPOSE 8000 8098 6380 6379
 STOPSIGNAL SIGTERM
-# Default: a single node without authentication. For a cluster, see docs/operations/containers.md.
+# Default: a single node without TLS. Its password is in KV_PASSWORD or KV_PASSWORD_FILE, or else is generated and
+# printed once. For a cluster, see docs/operations/containers.md.
 ENTRYPOINT ["kv-server"]
-CMD ["--dev", "--insecure", "--data-dir", "/var/lib/kv/dev", "--listen", "0.0.0.0:8000", "--http", "0.0.0.0:8098", "--resp", "0.0.0.0:6380"]
+CMD ["--dev", "--insecure", "--generate-password", "/var/lib/kv/password", "--data-dir", "/var/lib/kv/dev", "--listen", "0.0.0.0:8000", "--http", "0.0.0.0:8098", "--resp", "0.0.0.0:6380"]

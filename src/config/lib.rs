@@ -60,7 +60,7 @@ pub use http::HttpConfig;
 pub use limits::NodeLimits;
 pub use loader::{Loader, StartMode};
 pub use memory::{MemoryBudget, MemoryConfig};
-pub use network::{ListenError, Port};
+pub use network::{ListenError, Port, hostname};
 pub use node::NodeConfig;
 pub use overrides::Overrides;
 pub use paths::resolve;

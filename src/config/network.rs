@@ -1,5 +1,6 @@
 //! Listen addresses and bind errors.
 
+use std::ffi::CStr;
 use std::fmt;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -27,6 +28,16 @@ pub(super) fn is_same_port(one: &str, other: &str) -> bool {
         return false;
     };
     port == other_port && (is_unspecified(host) || is_unspecified(other_host) || is_same_place(one, other))
+}
+
+/// The machine's host name. Asks the kernel, because the systemd unit hides `/proc/sys`.
+pub fn hostname() -> Option<String> {
+    let mut name = [0u8; 256];
+    // SAFETY: the pointer and the length describe `name`.
+    if unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len()) } != 0 {
+        return None;
+    }
+    Some(CStr::from_bytes_until_nul(&name).ok()?.to_string_lossy().into_owned())
 }
 
 /// One of a node's listening ports.

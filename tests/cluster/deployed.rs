@@ -6,6 +6,7 @@ mod chart;
 mod compose;
 mod debian;
 mod haproxy;
+mod image;
 mod kubernetes;
 mod network;
 

@@ -1,6 +1,5 @@
 //! Parses the command line and builds the node's configuration from it.
 
-use std::ffi::CStr;
 use std::path::{Path, PathBuf};
 use std::{env, io};
 
@@ -8,13 +7,14 @@ use clap::builder::{BoolishValueParser, Resettable};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use kv_config::{ConfigError, Loader, Overrides, Settings, StartMode};
+use kv_config::{ConfigError, Loader, Overrides, Settings, StartMode, hostname};
 use kv_core::id::NodeId;
 use kv_wire::servers::entries;
 use tempfile::TempDir;
 
 use crate::demo::Demo;
 use crate::logging::LogFormat;
+use crate::password::{PasswordError, PasswordFlags};
 use crate::rescue::Rescue;
 
 const KV_SET: &str = "KV_SET";
@@ -93,6 +93,9 @@ pub struct Arguments {
 
     #[command(flatten)]
     overrides: Flags,
+
+    #[command(flatten)]
+    password: PasswordFlags,
 }
 
 #[derive(Subcommand, Debug)]
@@ -255,19 +258,10 @@ fn id_from_hostname() -> u32 {
     })
 }
 
-/// Asks the kernel, because the systemd unit hides `/proc/sys`.
-fn hostname() -> Option<String> {
-    let mut name = [0u8; 256];
-    // SAFETY: the pointer and the length describe `name`.
-    if unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len()) } != 0 {
-        return None;
-    }
-    Some(CStr::from_bytes_until_nul(&name).ok()?.to_string_lossy().into_owned())
-}
-
 pub struct Start {
     pub settings: Settings,
     pub log_format: LogFormat,
+    pub password: PasswordFlags,
     /// The temporary data directory of a `--dev` node, deleted on drop.
     pub scratch: Option<TempDir>,
 }
@@ -276,6 +270,8 @@ pub struct Start {
 pub enum StartError {
     #[error(transparent)]
     Config(#[from] ConfigError),
+    #[error(transparent)]
+    Password(#[from] PasswordError),
     #[error("cannot create a temporary directory: {0}; specify one with --data-dir")]
     Scratch(#[source] io::Error),
 }
@@ -301,7 +297,9 @@ impl Arguments {
 
     pub fn start(self) -> Result<Start, StartError> {
         let (joins, has_data_dir) = (!self.overrides.join.is_empty(), self.overrides.data_dir.is_some());
-        let (loader, mut scratch) = (self.overrides.loader(), None);
+        let mut loader = self.overrides.loader();
+        self.password.set_given(&mut loader)?;
+        let mut scratch = None;
         let mut settings = match (&self.short[..], self.dev, &self.config, &self.nodes) {
             ([id, listen, servers], ..) => loader.load(StartMode::ShortForm { id: short_id(id), listen, servers }),
             // The container image passes --dev by default. Each member would become a separate, insecure cluster.
@@ -326,7 +324,7 @@ impl Arguments {
         if scratch.is_some() {
             settings.configure(|config| config.cluster.coordination.is_address_new = true);
         }
-        Ok(Start { settings, log_format: self.log_format, scratch })
+        Ok(Start { settings, log_format: self.log_format, password: self.password, scratch })
     }
 
     /// The node's HTTP address. `--http` alone is enough, and otherwise the configuration has it.

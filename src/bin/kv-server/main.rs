@@ -9,6 +9,7 @@ mod local_cluster;
 mod logging;
 mod memory;
 mod offline;
+mod password;
 mod recover;
 mod redis;
 mod rescue;
@@ -29,7 +30,12 @@ static ALLOCATOR: Allocator = Allocator;
 const EXIT_MISUSE: u8 = 2;
 
 fn main() -> ExitCode {
-    kv_termination::panics::install_hook();
+    // A failed debug assertion is of little use without its values.
+    if cfg!(debug_assertions) {
+        kv_termination::panics::install_hook();
+    } else {
+        kv_termination::panics::install_hook_for_log();
+    }
     memory::configure();
     seccomp::adapt();
     if let Some(arguments) = redis::arguments() {
@@ -47,7 +53,7 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
-    let Start { mut settings, log_format, scratch } = match arguments.start() {
+    let Start { mut settings, log_format, password, scratch } = match arguments.start() {
         Ok(start) => start,
         Err(error) => {
             eprintln!("{error}");
@@ -69,6 +75,11 @@ fn main() -> ExitCode {
             return offline::run(config, || run(config, yes));
         }
     }
+    if let Err(error) = password.set_generated(&mut settings) {
+        eprintln!("{error}");
+        return ExitCode::from(EXIT_MISUSE);
+    }
+    let config = settings.config();
     logging::start(config.node.id, log_format, "");
     log::info!("kv-server {}: {}", env!("CARGO_PKG_VERSION"), config.summary());
     if let Some(scratch) = &scratch {

@@ -170,7 +170,7 @@ impl Network {
         until_true(&format!("{name} logs '{text}'"), async || self.log(name).contains(text)).await;
     }
 
-    fn log(&self, name: &str) -> String {
+    pub fn log(&self, name: &str) -> String {
         fs::read_to_string(self.path(&format!("{name}.log"))).unwrap()
     }
 }

@@ -1,0 +1,92 @@
+//! The sources of `resp.password` that suit a container: a variable, a mounted secret, or a generated file.
+
+use std::env;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use kv_config::{Loader, Settings};
+use kv_wire::access::Secret;
+use tempfile::NamedTempFile;
+
+/// It has no flag, because every user can see a process's arguments.
+const KV_PASSWORD: &str = "KV_PASSWORD";
+
+#[derive(Args, Debug)]
+pub struct PasswordFlags {
+    /// Read the password of the user `default` from this file; overrides KV_PASSWORD, which holds the password itself,
+    /// and `resp.password`
+    #[arg(long, global = true, value_name = "FILE", env = "KV_PASSWORD_FILE")]
+    password_file: Option<PathBuf>,
+
+    /// If no password is given, use the one in this file. If the file is missing, generate a password, keep it there
+    /// and print it once
+    #[arg(long, global = true, value_name = "FILE")]
+    generate_password: Option<PathBuf>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum PasswordError {
+    #[error("cannot read the password in {}: {}", .0.display(), .1)]
+    Unreadable(PathBuf, #[source] io::Error),
+    #[error("{} has no password; write one into it", .0.display())]
+    Empty(PathBuf),
+    #[error("cannot keep a password in {}: {}; make its directory writable, or set KV_PASSWORD", .0.display(), .1)]
+    Unwritable(PathBuf, #[source] io::Error),
+    #[error("KV_PASSWORD is not valid UTF-8; choose another password")]
+    NotText,
+}
+
+impl PasswordFlags {
+    /// Sets the password that the operator has given, if any.
+    pub fn set_given(&self, loader: &mut Loader) -> Result<(), PasswordError> {
+        if let Some(path) = &self.password_file {
+            loader.set_text("resp.password", &read(path)?, "--password-file (KV_PASSWORD_FILE)");
+        } else if let Some(password) = env::var_os(KV_PASSWORD).filter(|password| !password.is_empty()) {
+            loader.set_text("resp.password", password.to_str().ok_or(PasswordError::NotText)?, KV_PASSWORD);
+        }
+        Ok(())
+    }
+
+    /// Applies `--generate-password`. It may write a file, so only a node that is about to run calls this.
+    pub fn set_generated(&self, settings: &mut Settings) -> Result<(), PasswordError> {
+        let Some(path) = &self.generate_password else { return Ok(()) };
+        if settings.config().node.resp.password.is_some() {
+            return Ok(());
+        }
+        if !path.exists() {
+            let password = Secret::draw().0;
+            write(path, &password).map_err(|error| PasswordError::Unwritable(path.clone(), error))?;
+            // This bypasses the log, whose filter could drop the only notice. If nobody reads it, the file remains.
+            _ = writeln!(
+                io::stdout(),
+                "Generated a password for the user default. It is printed only this once, and kept in {}:\n{password}",
+                path.display()
+            );
+        }
+        let password = read(path)?;
+        settings.configure(|config| config.node.resp.password = Some(password));
+        Ok(())
+    }
+}
+
+/// An empty file is an error, because an empty `resp.password` would leave the node open.
+fn read(path: &Path) -> Result<String, PasswordError> {
+    let text = fs::read_to_string(path).map_err(|error| PasswordError::Unreadable(path.into(), error))?;
+    match text.trim_end_matches(['\r', '\n']) {
+        "" => Err(PasswordError::Empty(path.into())),
+        password => Ok(password.into()),
+    }
+}
+
+/// The file gets mode 600, and is complete or absent after a crash.
+fn write(path: &Path, password: &str) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let directory = path.parent().unwrap_or(&path);
+    let mut file = NamedTempFile::new_in(directory)?;
+    writeln!(file, "{password}")?;
+    file.as_file().sync_all()?;
+    file.persist_noclobber(&path)?;
+    File::open(directory)?.sync_all()
+}
