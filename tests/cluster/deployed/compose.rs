@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use kv_test_support::programs::built;
 use kv_test_support::wait::until_ok;
 use serde_json::Value;
 
@@ -29,14 +30,23 @@ async fn the_services_form_a_cluster_that_one_forwarded_port_administers() {
     let Some(documents) = network.documents("compose.yaml") else { return };
     let services = &documents[0]["services"];
     assert!(include_str!("../../../Containerfile").contains("\nENTRYPOINT [\"kv-server\"]\n"));
-    let certs = container(&network, "certs", 9, &services["certs"]);
+    let mut certs = container(&network, "certs", 9, &services["certs"]);
+    let programs = built("kv-cli").parent().unwrap().display().to_string();
+    certs.environment.insert("PATH".into(), format!("{programs}:/usr/bin:/bin"));
     let issue = |network: &Network, more: &[&str]| {
-        network.exec(&certs, &[&texts(&services["certs"]["entrypoint"])[..], more].concat()).unwrap()
+        let words = texts(&services["certs"]["entrypoint"]).into_iter().chain(more.iter().copied());
+        network.exec(&certs, &Vec::from_iter(words.map(|word| word.replace("$$", "$")))).unwrap()
     };
     issue(&network, &[]);
     assert!(issue(&network, &[]).starts_with("nothing to do"), "it runs again at each start");
 
     let nodes = [0, 1, 2].map(|i| container(&network, NODES[i], i + 1, &services[NODES[i]]));
+    for node in &nodes {
+        let files = node.mounts.iter().flat_map(|(_, volume)| fs::read_dir(volume).unwrap());
+        let visible = Vec::from_iter(files.map(|file| fs::read(file.unwrap().path()).unwrap()));
+        let own = fs::read(network.path(&format!("certs/{}.pem", node.name))).unwrap();
+        assert!(visible == [own], "{} must get only its own certificate", node.name);
+    }
     network.publish("hosts", &nodes.clone().map(|node| (node.name, node.ip)), 0);
     let health = |network: &Network, node: &Container| {
         network.exec(node, texts(&services[&node.name]["healthcheck"]["test"]).strip_prefix(&["CMD"]).unwrap())
@@ -48,7 +58,8 @@ async fn the_services_form_a_cluster_that_one_forwarded_port_administers() {
     for node in &nodes {
         until_ok("the node is healthy", async || health(&network, node)).await;
     }
-    network.cli(&nodes[0], &format!("status --servers localhost:{}", network.ports[0]), |out| linked(out) == 3).await;
+    let cli = container(&network, "cli", 8, &services["cli"]);
+    network.cli(&cli, "status", |out| linked(out) == 3).await;
 
     // The host cannot resolve the nodes' names, and reaches only node 2.
     let mut host = Container { dns: "none".into(), ..network.container("host", 10) };
@@ -86,6 +97,7 @@ async fn the_services_form_a_cluster_that_one_forwarded_port_administers() {
         network.logs(node, "reloaded TLS certificates").await;
     }
     issue(&network, &["--retire-authority", "--timeout", "20s"]);
+    network.cli(&cli, "status", |out| linked(out) == 3).await;
 
     network.stop("kv3").await;
     network.cli(&host, "status", |out| out.contains("cannot resolve kv3") && out.contains("no link to node 3")).await;
