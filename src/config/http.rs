@@ -10,6 +10,7 @@ pub struct HttpConfig {
     /// Worker threads. 0 means as many as `arbiters`.
     pub workers: u16,
     /// Origins allowed by CORS, such as `https://shop.example` or `*`. Requests from other origins are rejected.
+    /// Anonymous requests may also name their hosts in `Host`.
     pub cors_origins: Vec<String>,
 }
 

@@ -102,7 +102,7 @@ async fn a_public_certificate_serves_clients_but_no_logins_and_expiry_is_reporte
     assert_eq!(Redis::on(connect("admin.pem", &resp).await.unwrap()).ask("GET foo").await, "\"bar\"");
     let get = async |file: &str| {
         let (mut stream, mut response) = (connect(file, &http).await?, String::new());
-        stream.write_all(b"GET /riak/default/foo HTTP/1.1\r\nHost: kv\r\nConnection: close\r\n\r\n").await?;
+        stream.write_all(b"GET /riak/default/foo HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
         stream.read_to_string(&mut response).await.map(|_| response)
     };
     assert!(get("admin.pem").await.unwrap().ends_with("bar"));

@@ -2,13 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use kv::client::Put;
+use kv::config::Config;
 use kv::core::id::NodeId;
 use kv::testing::Cluster;
 use kv_test_support::http::{Http, Response};
 use kv_test_support::in_process;
+use kv_test_support::resp::Redis;
 use serde_json::json;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 /// Starts three nodes and returns an HTTP client for each.
@@ -220,6 +225,54 @@ async fn keys_may_have_slashes_wherever_they_are() {
     for path in ["/buckets/a/b/keys/k", "/buckets//keys/k", "/buckets/b/index/k", "/types/t/buckets/b/keys/%2"] {
         assert_eq!(http.get(path).await.status, 400, "{path}");
     }
+}
+
+#[tokio::test]
+async fn an_anonymous_request_must_name_a_host_that_a_page_cannot_rebind() {
+    let allow_origin = |config: &mut Config| config.node.http.cors_origins = vec!["https://proxy.example".into()];
+    let (_cluster, resp, [http, ..]) = in_process::start(allow_origin).await;
+    let key = "/buckets/b/keys/k";
+    http.put(key, &[], "4111").await;
+    let ask = async |head: &str| {
+        let mut stream = TcpStream::connect(&http.0).await.unwrap();
+        stream.write_all(format!("{head}\r\nConnection: close\r\n\r\n").as_bytes()).await.unwrap();
+        let mut answer = vec![];
+        stream.read_to_end(&mut answer).await.unwrap();
+        Response::parse(&answer)
+    };
+    let from_page = |line: &str| format!("{line} HTTP/1.1\r\nHost: page.example:1\r\nOrigin: http://page.example:1");
+    let as_user = |login: &str| {
+        format!("{}\r\nAuthorization: Basic {}", from_page(&format!("GET {key}")), BASE64_STANDARD.encode(login))
+    };
+
+    let paths = [key, "/riak/b/k", "/buckets?buckets=true", "/", "/stats", "/metrics", "/ui/", "/ui/api/buckets"];
+    let reads = paths.map(|path| from_page(&format!("GET {path}")));
+    let others = [
+        from_page(&format!("DELETE {key}")),
+        format!("GET http://page.example{key} HTTP/1.1\r\nHost: localhost"),
+        format!("{}\r\nX-Forwarded-Host: localhost", reads[0]),
+    ];
+    for head in reads.iter().chain(&others) {
+        let response = ask(head).await;
+        let has_advice = response.text().contains("add \"http://page.example\" to [http] cors_origins");
+        assert!(response.status == 403 && has_advice, "{head}: {response:?}");
+    }
+    for path in ["/ping", "/health/live"] {
+        assert_eq!(ask(&from_page(&format!("GET {path}"))).await.status, 200, "{path}");
+    }
+    for rest in ["1.0", "1.1\r\nHost: LOCALHOST.:1", "1.1\r\nHost: [::1]", "1.1\r\nHost: proxy.example"] {
+        check(&ask(&format!("GET {key} HTTP/{rest}")).await, 200, "4111");
+    }
+
+    // A page can send any credentials that need no secret.
+    let mut redis = Redis::connect(&resp[0]).await;
+    redis.expect("ACL SETUSER open on nopass ~* &* +@all", "OK").await;
+    for login in ["default:", "default:guess", "open:guess", "nobody:guess"] {
+        let response = ask(&as_user(login)).await;
+        assert!([401, 403].contains(&response.status), "{login}: {response:?}");
+    }
+    redis.expect("ACL SETUSER web on >secret ~* &* +@all", "OK").await;
+    check(&ask(&as_user("web:secret").replace(key, "/buckets/default/keys/k")).await, 404, "not found\n");
 }
 
 /// Some clients match header names case-sensitively.

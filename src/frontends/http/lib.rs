@@ -1,7 +1,7 @@
 //! The HTTP API, compatible with Riak KV's clients.
 //!
-//! [`server`] runs the worker threads. A request passes through the `cors` and `header_case` middleware, is
-//! authenticated by `auth` and dispatched by `routes`. Handlers reach the node through their worker's `backend` and
+//! [`server`] runs the worker threads. A request passes through the `cors`, `header_case` and `host` middleware,
+//! is authenticated by `auth` and dispatched by `routes`. Handlers reach the node through their worker's `backend` and
 //! fail with an `error::HttpError`.
 //!
 //! | Concern | Modules |
@@ -25,6 +25,7 @@ mod error;
 pub mod fuzz;
 mod header_case;
 mod health;
+mod host;
 mod listing;
 mod metadata;
 mod metrics;

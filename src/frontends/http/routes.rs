@@ -2,6 +2,7 @@
 
 use actix_web::http::header::{ALLOW, CONTENT_TYPE, HeaderMap};
 use actix_web::http::{Method, StatusCode};
+use actix_web::middleware::from_fn;
 use actix_web::web::{self, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse};
 use kv_core::key::Key;
@@ -18,22 +19,26 @@ use super::parameters::Parameters;
 use super::resources::resources;
 use super::stats::stats;
 use super::target::Target;
-use super::{auth, console, health, openapi, properties};
+use super::{auth, console, health, host, openapi, properties};
 use crate::auth::Authenticated;
 
 /// Registers the fixed paths. All others are parsed as a [`Target`].
 pub fn routes(config: &mut ServiceConfig) {
-    config
+    let api = web::scope("")
+        .wrap(from_fn(host::guard))
         .service(web::resource("/").get(resources).head(resources))
-        .service(web::resource("/ping").get(ping).head(ping))
         .service(web::resource("/stats").get(stats).head(stats))
         .service(web::resource("/metrics").get(metrics).head(metrics))
+        .service(web::resource("/openapi.json").get(openapi).head(openapi))
+        .default_service(web::to(serve_target));
+    // Probes reveal no data, and a load balancer may send them with any host.
+    config
+        .service(web::resource("/ping").get(ping).head(ping))
         .service(web::resource("/health/live").get(health::live).head(health::live))
         .service(web::resource("/health/ready").get(health::ready).head(health::ready))
         .service(web::resource("/health/cluster").get(health::cluster).head(health::cluster))
-        .service(web::resource("/openapi.json").get(openapi).head(openapi))
         .configure(console::routes)
-        .default_service(web::to(serve_target));
+        .service(api);
 }
 
 /// Succeeds even while the node is starting.

@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::cors::Origins;
+use super::host::Hosts;
 use super::worker::{NAME, Worker};
 
 /// A running HTTP server.
@@ -37,11 +38,14 @@ impl Http {
         let listener = bind(listen).map_err(listen_error)?;
         let address = listener.local_addr().map_err(listen_error)?;
         let (stop, stopped) = watch::channel(false);
+        // Unlike `config`, the front end has the names that the listen addresses were resolved from.
+        let hosts = Hosts::new(&frontend.config, &config.cluster, &frontend.env.settings().failover, address.ip());
         let worker = Worker {
             frontend: frontend.clone(),
             address,
             idle_timeout: Duration::from_millis(config.node.limits.idle_timeout_ms),
             origins: Data::new(Origins(settings.cors_origins.clone())),
+            hosts: Data::new(hosts),
             readiness: Data::default(),
             history: Data::default(),
             stop: stopped.clone(),

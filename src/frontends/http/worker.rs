@@ -23,6 +23,7 @@ use super::backend::{Backend, ConnectionPermit};
 use super::console::History;
 use super::cors::{self, Origins};
 use super::header_case;
+use super::host::Hosts;
 use super::readiness::Readiness;
 use super::routes::routes;
 
@@ -37,6 +38,7 @@ pub struct Worker {
     pub address: SocketAddr,
     pub idle_timeout: Duration,
     pub origins: Data<Origins>,
+    pub hosts: Data<Hosts>,
     pub readiness: Data<Readiness>,
     pub history: Data<History>,
     pub stop: watch::Receiver<bool>,
@@ -53,7 +55,7 @@ impl Worker {
     }
 
     async fn run(self, index: usize, mut connections: mpsc::UnboundedReceiver<Accepted<Detached>>) {
-        let Worker { frontend, address, idle_timeout, origins, readiness, history, stop } = self;
+        let Worker { frontend, address, idle_timeout, origins, hosts, readiness, history, stop } = self;
         if index == 0 {
             tasks::spawn(history.clone().into_inner().record(frontend.clone()));
         }
@@ -62,6 +64,7 @@ impl Worker {
             .app_data(readiness)
             .app_data(history)
             .app_data(origins)
+            .app_data(hosts)
             .wrap(from_fn(cors::guard))
             .wrap(Condition::new(frontend.config.is_locked(), from_fn(auth::close_unauthenticated)))
             .wrap(from_fn(header_case::capitalize))

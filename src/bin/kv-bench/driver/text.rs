@@ -180,7 +180,7 @@ fn ask_http(out: &mut BytesMut, name: &[u8], value: Option<&[u8]>, headers: &str
     // Benchmark keys need no escaping.
     out.put_slice(format!("{method} /buckets/default/keys/").as_bytes());
     out.put_slice(name);
-    out.put_slice(b" HTTP/1.1\r\nHost: kv\r\n");
+    out.put_slice(b" HTTP/1.1\r\nHost: localhost\r\n");
     out.put_slice(headers.as_bytes());
     if let Some(value) = value {
         out.put_slice(format!("Content-Type: text/plain\r\nContent-Length: {}\r\n", value.len()).as_bytes());
@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn http() {
-        assert_eq!(asked(HTTP, None), "GET /buckets/default/keys/k HTTP/1.1\r\nHost: kv\r\n\r\n");
+        assert_eq!(asked(HTTP, None), "GET /buckets/default/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n");
         assert!(asked(HTTP, Some(b"vv")).ends_with("Content-Length: 2\r\n\r\nvv"));
         let stream = "HTTP/1.1 204 No Content\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc\
                       HTTP/1.1 404 Not Found\r\n\r\nHTTP/1.1 503 Busy\r\ncontent-length: 1\r\n\r\n\n";

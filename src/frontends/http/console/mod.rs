@@ -26,6 +26,8 @@ use actix_web::middleware::from_fn;
 use actix_web::web::{self, ServiceConfig};
 pub use history::History;
 
+use crate::host;
+
 pub fn routes(config: &mut ServiceConfig) {
     let api = web::scope("/api")
         .wrap(from_fn(guard::refuse_other_origins))
@@ -46,13 +48,14 @@ pub fn routes(config: &mut ServiceConfig) {
         .service(web::resource("/elements").get(elements::page).post(elements::change))
         .service(web::resource("/resolve").post(values::resolve))
         .service(web::resource("/download").get(values::download));
+    // The guard may ask for a password, so it must run inside `add_headers`, and not for the redirect.
+    let guarded = web::scope("")
+        .wrap(from_fn(host::guard))
+        .service(web::resource("/").get(assets::page))
+        .service(api)
+        .service(web::resource("/{name}").get(assets::file));
     config.service(
-        web::scope("/ui")
-            .wrap(from_fn(guard::add_headers))
-            .service(web::resource("").get(redirect))
-            .service(web::resource("/").get(assets::page))
-            .service(api)
-            .service(web::resource("/{name}").get(assets::file)),
+        web::scope("/ui").wrap(from_fn(guard::add_headers)).service(web::resource("").get(redirect)).service(guarded),
     );
 }
 
