@@ -27,6 +27,14 @@ impl de::Error for DecodeError {
     fn custom<T: Display>(message: T) -> DecodeError {
         DecodeError(Box::new(message.to_string()))
     }
+
+    /// The error may be logged, so it quotes only what could be a newer release's variant, and not a misplaced key.
+    #[cold]
+    fn unknown_variant(found: &str, expected: &'static [&'static str]) -> DecodeError {
+        let is_name = found.starts_with(char::is_uppercase) && found.bytes().all(|byte| byte.is_ascii_alphabetic());
+        let shown = if is_name { found } else { "?" };
+        DecodeError::custom(format_args!("unknown variant `{shown}`, expected one of {}", expected.join(", ")))
+    }
 }
 
 type Result<T> = std::result::Result<T, DecodeError>;

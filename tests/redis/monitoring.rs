@@ -219,13 +219,30 @@ async fn users_see_and_close_only_what_their_grants_allow() {
 }
 
 #[tokio::test]
+async fn slow_requests_are_logged_without_their_keys() {
+    let mut nodes = Nodes::prepare_exactly(1, &format!("{TIMING}slow_request_ms = 1\n"));
+    nodes.run_all().await;
+    let mut redis = nodes.connect(1).await;
+    let write = format!("SET sess:secret {}", "secret".repeat(150_000));
+    until_true("the port and the coordinator log a slow write", async || {
+        redis.expect(&write, "OK").await;
+        let log = nodes.cluster.log(1);
+        log.contains("slow redis request: SET") && log.contains("slow write")
+    })
+    .await;
+    let log = nodes.cluster.log(1);
+    assert!(log.contains("slow write in bucket default, partition ") && !log.contains("sess:secret"), "{log}");
+    assert!(redis.ask("SLOWLOG GET 100").await.contains("sess:secret"));
+}
+
+#[tokio::test]
 async fn limits_are_enforced_and_logged() {
     let limits = "connections_max = 20\nobject_bytes_max = 1048576\nlink_queue_bytes_max = 4194304";
     let mut nodes = Nodes::prepare_exactly(1, &format!("{TIMING}slow_request_ms = 1\n[limits]\n{limits}"));
     nodes.run_all().await;
     let (mut redis, mut monitor) = (named(&nodes, 1, "reports").await, named(&nodes, 1, "stalled").await);
     redis.expect(SLOW_SCRIPT, "nil").await;
-    expect_logged(&nodes, &["slow redis request: EVAL default/report took", "from=127.", "name=\"reports\""]).await;
+    expect_logged(&nodes, &["slow redis request: EVAL in bucket default took", "from=127.", "name=\"reports\""]).await;
 
     let (mut open, mut refused) = (vec![], 0);
     while refused < 5 {

@@ -106,6 +106,14 @@ fn only_a_marked_struct_may_be_a_map() {
 }
 
 #[test]
+fn an_error_quotes_no_string_of_the_input() {
+    let input = super::encode("sess:secret");
+    for error in [decode::<Value>(&input).unwrap_err(), decode::<u8>(&input).unwrap_err()] {
+        assert!(!error.to_string().contains("secret"), "{error}");
+    }
+}
+
+#[test]
 fn deep_nesting_is_refused() {
     let error = decode::<serde::de::IgnoredAny>(&[0x91; 100_000]).unwrap_err();
     assert_eq!(error.to_string(), "values are nested too deeply");

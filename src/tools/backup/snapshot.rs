@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_admin::buckets::transactional;
 use kv_cli_runtime::page_file::PageFile;
-use kv_cli_runtime::{CliError, CliFuture, now_ms, run_blocking};
+use kv_cli_runtime::{CliError, CliFuture, key_names, now_ms, run_blocking};
 use kv_client::{AnyContents, Backup, Client, ClientError, Failure, Page, TypedValue, Value};
 use kv_core::collection::patch::{PageCursor, Segment};
 use kv_core::collection::{Collection, PageError, PageResult, PagedCollection, is_marker};
@@ -73,7 +73,8 @@ impl Snapshot {
             let partitions_done = objects.last().map_or(0, |(key, _)| key.token().partition(self.partitions).0.into());
             let mut items = vec![];
             for (key, entry) in objects.into_iter().filter(|(key, _)| wants(key)) {
-                let stored = self.decode(&entry).map_err(|error| CliError::Usage(format!("{key}: {error}")))?;
+                let unreadable = |error| CliError::Usage(format!("{}: {error}", key_names::show(&key)));
+                let stored = self.decode(&entry).map_err(unreadable)?;
                 items.extend(stored.map(|stored| (key, stored)));
             }
             Ok(Some(Page { items, partitions_done, partitions: self.partitions }))

@@ -4,6 +4,7 @@ pub mod duration;
 mod exit;
 mod in_flight;
 pub mod interrupt;
+pub mod key_names;
 mod name;
 pub mod page_file;
 mod progress;

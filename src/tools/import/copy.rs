@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use kv_admin::buckets::is_empty;
-use kv_cli_runtime::{CliError, CliFuture, Exit, Interrupt, Name, Progress, count, note};
+use kv_cli_runtime::{CliError, CliFuture, Exit, Interrupt, Name, Progress, count, key_names, note};
 use kv_client::ClientError;
 use kv_core::database::database_number;
 use kv_core::key::Key;
@@ -133,7 +133,9 @@ impl CopyReport {
     }
 
     fn fail(&mut self, key: &Key, reason: &str, exit: Exit, progress: &Progress) {
-        progress.note(format_args!("skipped {}: {reason}", describe(key)));
+        // A node's refusal may repeat the key.
+        let shown = reason.replace(&key.to_string(), &key_names::show(key));
+        progress.note(format_args!("skipped {}: {shown}", describe(key)));
         if self.failures.len() < LISTED_MAX {
             self.failures.push(failure_json(key, reason));
         }

@@ -1,6 +1,6 @@
 //! The buckets that the Redis API uses for its databases.
 
-use kv_cli_runtime::Name;
+use kv_cli_runtime::{Name, key_names};
 use kv_core::database::database_number;
 use kv_core::key::Key;
 
@@ -8,6 +8,9 @@ use kv_core::key::Key;
 pub const DATABASES: u32 = 16;
 
 pub fn describe(key: &Key) -> String {
+    if key_names::are_hidden() {
+        return key_names::show(key);
+    }
     let name = Name::new(&key.name[..]).argument();
     match database_number(&key.bucket) {
         Some(database) => format!("{name} in database {database}"),

@@ -7,7 +7,7 @@ use std::process::Command;
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::libraries::has;
 use kv_test_support::programs::{Process, built};
-use kv_test_support::resp::Redis;
+use kv_test_support::resp::{Redis, encode};
 use kv_test_support::wait::{until_listening, until_true};
 
 use super::{Server, info, output, port_of};
@@ -193,4 +193,27 @@ async fn the_image_changes_only_the_default_of_protected_mode() {
         let mut redis = server.start_through(&mut command).await;
         redis.expect("CONFIG GET protected-mode", &format!("[protected-mode, {expected}]")).await;
     }
+}
+
+#[tokio::test]
+async fn a_failed_load_logs_no_key_and_other_accounts_cannot_read_the_log() {
+    let server = Server::new();
+    let refusal = |options: &str| {
+        let command = server.command(&format!("--hide-user-data-from-log yes {options}"));
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "umask 0; exec \"$@\"", "sh"]).arg(command.get_program()).args(command.get_args());
+        output(shell.current_dir(&server.directory).env_remove("RUST_LOG")).unwrap_err()
+    };
+    let dump = b"REDIS0009\xfe\x00\x00\x0bsess:secret\x011\xff\0\0\0\0\0\0\0\0";
+    fs::write(server.path("dump.rdb"), dump).unwrap();
+    assert_contains(&refusal("--kv-set limits.key_bytes_max 10"), &["not loaded completely"]);
+
+    let aof = ["SET sess:secret 1", "LPUSH sess:secret 1"].map(encode).concat();
+    fs::write(server.path("appendonly.aof"), aof).unwrap();
+    assert_contains(&refusal("--appendonly yes"), &["`lpush` fails in database 0: WRONGTYPE"]);
+
+    let log = server.log();
+    assert_contains(&log, &["skipped a key with a name of 11 bytes in bucket"]);
+    assert!(!log.contains("sess:secret") && !log.contains("hide-user-data-from-log"), "{log}");
+    assert_eq!(fs::metadata(server.path("log")).unwrap().permissions().mode() & 0o777, 0o640);
 }

@@ -192,6 +192,8 @@ impl Options {
             "pidfile" => self.pid_file = path()?,
             "logfile" => self.log_file = path()?,
             "loglevel" => self.log_filter = choose(one()?, &LOG_FILTERS)?,
+            // The log never has user data, so only `no` is without effect.
+            "hide-user-data-from-log" if one()?.eq_ignore_ascii_case("yes") => {}
 
             "kv-behavior" => self.requested_behavior = Some(choose(one()?, &BEHAVIORS)?),
             "kv-listen" => self.listen = Some(one()?.into()),

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex};
@@ -19,6 +20,8 @@ use crate::logging::{self, LogFormat};
 
 /// logrotate renames the log of Redis without a signal.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
+/// The log names users and clients, so other accounts may not read it. The umask can only restrict this further.
+const LOG_MODE: u32 = 0o640;
 const READY: &str = "READY=1";
 /// Asks systemd to wait for another 30 seconds.
 const EXTEND_TIMEOUT: &str = "EXTEND_TIMEOUT_USEC=30000000";
@@ -49,6 +52,7 @@ impl Process {
         redirect(STDERR_FILENO, log.as_ref().map_or(io::stdout().as_fd(), File::as_fd))
             .map_err(|error| format!("cannot log: {error}"))?;
         let id = if options.join.is_empty() { NodeId(1) } else { NodeId::NONE };
+        kv_cli_runtime::key_names::hide();
         logging::start(id, LogFormat::Text, options.log_filter);
         if let Some(path) = options.log_file.clone().filter(|path| path.is_file()) {
             thread::spawn(move || keep_reopening(&path));
@@ -117,7 +121,7 @@ fn redirect(stream: RawFd, to: impl AsFd) -> io::Result<()> {
 }
 
 fn open_log(path: &Path) -> io::Result<File> {
-    File::options().create(true).append(true).open(path)
+    File::options().create(true).append(true).mode(LOG_MODE).open(path)
 }
 
 fn keep_reopening(path: &Path) {

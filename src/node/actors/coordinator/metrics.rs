@@ -70,8 +70,15 @@ impl RequestMetrics {
         {
             let slow: Vec<_> =
                 header.slow_replies.iter().map(|(store, took)| (cluster.node_of(*store), *took)).collect();
-            let line = describe(&format!("{name} of {}", header.key), took, queued, &slow);
-            let failed = result.as_ref().err().map(|failure| format!("; failed: {failure}")).unwrap_or_default();
+            let bucket = header.key.bucket.escape_ascii();
+            let partition = cluster.ring().load().ring.partition_of(&header.key);
+            let line = describe(&format!("{name} in bucket {bucket}, partition {partition}"), took, queued, &slow);
+            let failed = match result {
+                Ok(_) => String::new(),
+                // The reason may quote the key or a value.
+                Err(Failure::Invalid(_)) => "; failed: the request was refused".into(),
+                Err(failure) => format!("; failed: {failure}"),
+            };
             let others =
                 if suppressed > 0 { format!("; {suppressed} earlier slow requests not logged") } else { String::new() };
             log::warn!(target: LOG_TARGET, "request {call}: {line}{failed}{others}");
@@ -118,9 +125,9 @@ mod tests {
     #[test]
     fn a_slow_request_says_where_its_time_went() {
         let ms = Duration::from_millis;
-        let line = describe("write of default/foo", ms(812), ms(3), &[(NodeId(2), ms(800))]);
-        assert_eq!(line, "slow write of default/foo: 812 ms, of which 3 ms queued; node 2 replied after 800 ms");
-        assert!(describe("read of default/foo", ms(812), ms(810), &[]).ends_with("no slow replica replies"));
+        let line = describe("write in bucket b", ms(812), ms(3), &[(NodeId(2), ms(800))]);
+        assert_eq!(line, "slow write in bucket b: 812 ms, of which 3 ms queued; node 2 replied after 800 ms");
+        assert!(describe("read in bucket b", ms(812), ms(810), &[]).ends_with("no slow replica replies"));
     }
 
     #[test]

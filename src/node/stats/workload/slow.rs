@@ -170,12 +170,14 @@ impl SlowEntry {
     }
 }
 
-/// The log line, which has no values.
+/// The log line. It has no key or argument, which may be secret: `SLOWLOG` shows those to a permitted user.
 impl fmt::Display for SlowEntry {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let ClientIdentity { api, user, name, .. } = &*self.client;
         write!(f, "slow {} request: {}", api.name(), self.command.to_uppercase())?;
-        self.key.iter().try_for_each(|key| write!(f, " {key}"))?;
+        if let Some(key) = &self.key {
+            write!(f, " in bucket {}", key.bucket.escape_ascii())?;
+        }
         let user = user.as_deref().unwrap_or("-").escape_debug();
         write!(f, " took {} ms; from={} user={user} name={name:?}", self.duration_us / 1000, self.address)
     }

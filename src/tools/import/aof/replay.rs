@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_backup::snapshot::{Snapshot, Stored};
-use kv_cli_runtime::{CliError, CliFuture, count, note, now_ms};
+use kv_cli_runtime::{CliError, CliFuture, count, key_names, note, now_ms};
 use kv_client::{AnyContents, Builder, TypedValue};
 use kv_core::collection::Kind;
 use kv_core::database::database_number;
@@ -202,10 +202,10 @@ impl Replay<'_> {
             if let Reply::Error(error) = reply
                 && command[0] != RECORD_MESSAGE
             {
-                let head = command.iter().take(2).map(|word| word[..word.len().min(128)].escape_ascii().to_string());
-                let head = Vec::from_iter(head).join(" ");
                 return Err(CliError::Usage(format!(
-                    "the AOF's command `{head}` fails in database {database}: {error}"
+                    "the AOF's command `{}` fails in database {database}: {}",
+                    command[0].escape_ascii(),
+                    without_data(&command[0], error)
                 )));
             }
         }
@@ -220,7 +220,7 @@ impl Replay<'_> {
                 let Some(database) = database_number(&key.bucket) else { continue };
                 let expires_ms = match &stored {
                     Stored::Large { collection, expires_ms, .. } => {
-                        let unreadable = |error| CliError::Usage(format!("{key}: {error}"));
+                        let unreadable = |error| CliError::Usage(format!("{}: {error}", key_names::show(&key)));
                         if collection.open().map_err(unreadable)?.kind() == Kind::Hash {
                             for part in collection.parts(0) {
                                 self.restore_fields(database, &key.name, &part.map_err(unreadable)?).await?;
@@ -295,4 +295,12 @@ fn remove_options(command: &mut Words) -> RemovedOptions {
         }
     }
     RemovedOptions { idempotency, end: at }
+}
+
+/// The part of an error reply that the node may log. Redis's errors put arguments in quotes, and a script's may have
+/// anything after the code.
+fn without_data<'e>(command: &[u8], error: &'e str) -> &'e str {
+    let is_script = command.to_ascii_lowercase().starts_with(b"eval");
+    let end = if is_script { error.find(' ') } else { error.find(['\'', '"']) };
+    error[..end.unwrap_or(error.len())].trim_end()
 }

@@ -8,7 +8,7 @@ use std::io::{self, BufReader, BufWriter, Seek, Write};
 use kv_backup::gap::Gap;
 use kv_backup::snapshot::{Snapshot, Stored};
 use kv_cli_runtime::page_file::describe_temporary_error;
-use kv_cli_runtime::{CliError, CliFuture, Name, Progress};
+use kv_cli_runtime::{CliError, CliFuture, Name, Progress, key_names};
 use kv_client::TypedValue;
 use kv_core::database::{DatabaseZero, database_number};
 use kv_core::id::NodeId;
@@ -66,6 +66,7 @@ impl RdbExport<'_> {
             }
             while let Some(page) = snapshot.next_page(&|key| self.includes(key, zero)).await? {
                 for (key, _) in page.items.iter().filter(|(_, it)| matches!(it, Stored::Values(all) if all.len() > 1)) {
+                    let key = key_names::show(key);
                     progress.note(format_args!("error: {key} has siblings; only its newest value is exported"));
                     lacks_siblings = true;
                 }
@@ -74,7 +75,8 @@ impl RdbExport<'_> {
                 let now_ms = snapshot.now_ms;
                 let encode_page = move || {
                     for (key, stored) in page.items {
-                        encode_key(&mut encoder, &key, &stored, now_ms).map_err(|error| encoding_error(&key, error))?;
+                        encode_key(&mut encoder, &key, &stored, now_ms)
+                            .map_err(|error| encoding_error(&key_names::show(&key), error))?;
                     }
                     Ok::<_, CliError>(encoder)
                 };

@@ -29,7 +29,7 @@ use crate::redis::directory::Directory;
 use crate::redis::options::Options;
 use crate::redis::{Result, databases};
 
-const INCOMPLETE: &str = "it was not loaded completely; the log names the keys and libraries";
+const INCOMPLETE: &str = "it was not loaded completely; the log has the reasons, but not the names of the keys";
 const LIMITS_ADVICE: &str = "If a value is too large, set proto-max-bulk-len, which allows up to 64 MiB, or `kv-set \
                              limits.object_bytes_max BYTES`. Delete or rename an empty key in Redis, and then \
                              send it SAVE or, for an AOF, BGREWRITEAOF.";

@@ -277,9 +277,10 @@ impl Replica {
         self.parts.stats.count(Counter::Doubts);
         log::error!(
             target: LOG_TARGET,
-            "key {key}: version counter regression: this store's actor {actor} is at {remembered} here but at \
+            "a key of bucket {}: version counter regression: this store's actor {actor} is at {remembered} here but at \
              {claimed} elsewhere. This store has lost writes, or a client forged a causal context. Later writes use a \
-             new actor; check that this node's disk honors fsync"
+             new actor; check that this node's disk honors fsync",
+            key.bucket.escape_ascii()
         );
     }
 }
