@@ -22,7 +22,7 @@ pub struct PasswordFlags {
 
     /// If no password is given, use the one in this file. If the file is missing, generate a password, keep it there
     /// and print it once
-    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(long, global = true, value_name = "FILE", env = "KV_GENERATE_PASSWORD")]
     generate_password: Option<PathBuf>,
 }
 
