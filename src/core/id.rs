@@ -35,8 +35,19 @@ impl fmt::Debug for NodeId {
 pub struct StoreId(pub u128);
 
 /// The random ID of a cluster. Stores record it and handshakes check it, so clusters with the same name cannot mix.
+///
+/// Without TLS, it also proves membership, so only nodes and administrators may learn it. Messages and logs use
+/// `Debug`, which shows only the [public part](ClusterId::public_part).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ClusterId(pub u128);
+
+impl ClusterId {
+    /// The first 32 bits, followed by zeros. They tell clusters apart, and prove nothing.
+    #[doc(hidden)]
+    pub fn public_part(self) -> ClusterId {
+        ClusterId(self.0 >> 96 << 96)
+    }
+}
 
 /// Implements a 128-bit ID: a number on the wire, and hexadecimal in JSON and TOML, whose numbers are too small.
 macro_rules! random_id {

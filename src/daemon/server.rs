@@ -114,6 +114,7 @@ impl Server {
         let reception = bootstrap.reception();
         let (stop, stopped) = watch::channel(false);
         let frontend = Frontend::new(reception.clone(), node, own, stats.clone(), env.clone());
+        bootstrap.recall_users(&frontend.guard);
         let http = Http::start(&resolved, &frontend)?;
         if let Some(listener) = redis_listener {
             resp::listener::open(&frontend, listener, stopped.clone());

@@ -35,7 +35,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use beside::Note;
-use kv_core::id::{NodeId, StoreId};
+use kv_core::id::{ClusterId, NodeId, StoreId};
 pub use spare::has_room;
 pub(crate) use spare::shrink as shrink_spare;
 
@@ -137,6 +137,11 @@ impl DataDir {
     /// Whether the directory contains a quarantined store.
     pub fn has_set_aside(&self) -> bool {
         aside::is_in(&self.path)
+    }
+
+    /// The cluster of the store that was last quarantined here.
+    pub(crate) fn former_cluster(&self) -> Option<ClusterId> {
+        aside::last_cluster(&self.path)
     }
 
     /// Records next to the directory which store belongs in it. Best effort.

@@ -63,7 +63,7 @@ pub enum StorageError {
     OtherNode { path: PathBuf, found: NodeId, expected: NodeId },
     /// The store cannot join a cluster, because it already belongs to one.
     #[error(
-        "{} holds store {store} of node {node} in cluster {name:?} ({cluster}); it cannot join another cluster or \
+        "{} holds store {store} of node {node} in cluster {name:?} ({cluster:?}); it cannot join another cluster or \
          change its ID", path.display()
     )]
     Belongs { path: PathBuf, store: StoreId, cluster: ClusterId, name: String, node: NodeId },

@@ -18,7 +18,7 @@ pub mod memory;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::id::StoreId;
+use kv_core::id::{ClusterId, StoreId};
 
 pub use super::identity::{Identity, Joined};
 use super::{Engine, Space, StorageError};
@@ -54,6 +54,12 @@ pub trait Home: Send {
     /// Whether a store was quarantined here, which explains its absence.
     fn has_set_aside(&self) -> bool {
         false
+    }
+
+    /// The cluster of the store that was last quarantined here.
+    #[doc(hidden)]
+    fn former_cluster(&self) -> Option<ClusterId> {
+        None
     }
 
     /// Records outside this home's disk that the store belongs here.
@@ -206,7 +212,7 @@ const COUNTED_MAX: usize = 1_000_000;
 
 fn holdings(identity: &Identity, engine: Result<&dyn Engine, &StorageError>) -> String {
     let whose = match &identity.joined {
-        Some(Joined { cluster, name, node }) => format!("of node {node} in cluster '{name}' ({cluster})"),
+        Some(Joined { cluster, name, node }) => format!("of node {node} in cluster '{name}' ({cluster:?})"),
         None => "of no cluster".into(),
     };
     let keys = match engine.map_err(ToString::to_string).and_then(|engine| count(engine).map_err(|e| e.to_string())) {

@@ -101,7 +101,7 @@ pub struct UsersReport {
     pub users: Vec<UserReport>,
     /// Nodes that may still enforce an earlier version, each with the reason.
     pub missing: Vec<(NodeId, String)>,
-    /// Whether the answering node requires authentication.
+    /// Whether the answering node refuses or restricts anonymous clients.
     pub is_locked: bool,
 }
 

@@ -4,12 +4,14 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use serde::Serialize;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use super::frame::{self, FrameReader, GREETING};
 use super::handshake::{Hello, Refusal, Role, Welcome};
 use super::net::{Destination, Stream};
+use super::proof::{PROOF_REQUIRED, Proof};
 use super::tls::Transport;
 use super::{release, stranger};
 use crate::boxed;
@@ -51,16 +53,18 @@ pub async fn dial(
     let stream = timeout(limit, destination.connect()).await.map_err(silent)??;
     let secured = transport.secure(stream, &destination, hello.cluster.as_deref());
     let stream = timeout(limit, secured).await.map_err(silent)??;
-    timeout(limit, handshake(stream, hello)).await.map_err(silent)?
+    timeout(limit, handshake(stream, hello, transport.proof.as_deref())).await.map_err(silent)?
 }
 
-async fn handshake(mut stream: Stream, hello: &Hello) -> Result<(Welcome, Stream), DialError> {
-    let mut frame_bytes = BytesMut::new();
-    frame::encode(hello, GREETING.frame_bytes_max, &mut frame_bytes);
-    stream.write_all(&frame_bytes).await?;
-    stream.flush().await?;
+async fn handshake(stream: Stream, hello: &Hello, proof: Option<&Proof>) -> Result<(Welcome, Stream), DialError> {
     let mut reader = FrameReader::new(stream, GREETING);
-    match reader.read_one().await.map_err(|error| stranger::explain(error, reader.unread()))? {
+    let mut answer = ask(&mut reader, hello).await?;
+    if let Some(proof) = proof
+        && matches!(&answer, Some(Welcome::Refused(Refusal::Unproven { reason })) if reason == PROOF_REQUIRED)
+    {
+        answer = ask(&mut reader, proof).await?;
+    }
+    match answer {
         None => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "connection closed during the handshake").into()),
         Some(Welcome::Refused(refusal)) => Err(refusal.into()),
         Some(welcome @ (Welcome::Accepted { version, .. } | Welcome::Keeper { version, .. })) => {
@@ -71,4 +75,17 @@ async fn handshake(mut stream: Stream, hello: &Hello) -> Result<(Welcome, Stream
             Ok((welcome, reader.into_inner()?))
         }
     }
+}
+
+async fn ask(reader: &mut FrameReader<Stream>, message: &impl Serialize) -> io::Result<Option<Welcome>> {
+    send(reader.get_mut(), message).await?;
+    reader.read_one().await.map_err(|error| stranger::explain(error, reader.unread()))
+}
+
+/// Sends one message of a handshake.
+pub async fn send(stream: &mut Stream, message: &impl Serialize) -> io::Result<()> {
+    let mut encoded = BytesMut::new();
+    frame::encode(message, GREETING.frame_bytes_max, &mut encoded);
+    stream.write_all(&encoded).await?;
+    stream.flush().await
 }

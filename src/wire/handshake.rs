@@ -102,9 +102,10 @@ pub enum Welcome {
         /// The node stops reading from this connection while this many requests are unanswered.
         in_flight_max: u32,
     },
-    /// A Raft link is open. A caller that belongs to no cluster may only ask to [join](super::join).
+    /// A Raft link is open. A caller that belongs to no cluster may only ask to [join](super::join), and learns only
+    /// the public part of the cluster's ID.
     Keeper { version: u16, cluster: String, keeper: Keeper },
-    /// The node closes the connection after this.
+    /// The node closes the connection after this, unless it asks another node for a proof of the password.
     Refused(Refusal),
 }
 
@@ -129,8 +130,8 @@ pub enum Refusal {
     /// The node has no ring yet, or the cluster is not bootstrapped. Retry, or try another node.
     #[error("the node is not ready: {reason}")]
     Starting { reason: String },
-    /// The callee's cluster has the same name but another ID. The two never merge.
-    #[error("this node belongs to cluster {id}, which has the same name but was bootstrapped separately")]
+    /// The callee's cluster has the same name but another ID, of which this is the public part. The two never merge.
+    #[error("this node belongs to cluster {id:?}, which has the same name but was bootstrapped separately")]
     OtherCluster { id: ClusterId },
     /// The caller's data directory was restored from an older copy: the cluster has seen a later start of it.
     #[error("store {store} was rolled back: the cluster has already seen its start number {seen}")]

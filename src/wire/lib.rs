@@ -37,6 +37,7 @@ pub mod net;
 pub mod password;
 pub mod peer;
 pub mod progress;
+pub mod proof;
 #[doc(hidden)]
 pub mod publication;
 pub mod relay;

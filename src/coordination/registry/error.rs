@@ -17,7 +17,7 @@ pub enum Error {
     Malformed { path: Path, detail: String },
     #[error("the cluster has not been bootstrapped yet")]
     NotFounded,
-    #[error("the coordination service belongs to a different cluster: '{name}' with ID {id}")]
+    #[error("the coordination service belongs to a different cluster: '{name}' with ID {id:?}")]
     OtherCluster { id: ClusterId, name: String },
     /// The store is permanently rejected.
     #[error(transparent)]
@@ -97,7 +97,7 @@ pub enum Verdict {
     Forgotten { store: StoreId },
     #[error("store {store} is not known to this cluster")]
     Unknown { store: StoreId },
-    #[error("the store belongs to cluster {own}, but the coordination service belongs to cluster {id}")]
+    #[error("the store belongs to cluster {own:?}, but the coordination service belongs to cluster {id:?}")]
     OtherCluster {
         /// The store's cluster.
         own: ClusterId,
@@ -115,7 +115,7 @@ impl From<Verdict> for handshake::Refusal {
             | Verdict::Left { store, .. }
             | Verdict::Forgotten { store }
             | Verdict::Unknown { store } => handshake::Refusal::NotAMember { store },
-            Verdict::OtherCluster { id, .. } => handshake::Refusal::OtherCluster { id },
+            Verdict::OtherCluster { id, .. } => handshake::Refusal::OtherCluster { id: id.public_part() },
         }
     }
 }

@@ -118,7 +118,7 @@ async fn create(session: &dyn Session, founding: &Founding, records: Vec<Change>
         }
         changes.extend(records.iter().cloned());
         if access::write(session, changes).await? == WriteOutcome::Applied {
-            log::info!("bootstrapped cluster '{}' with ID {}", founding.name, founding.id);
+            log::info!("bootstrapped cluster '{}' with ID {:?}", founding.name, founding.id);
         }
     }
 }

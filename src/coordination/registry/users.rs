@@ -16,7 +16,7 @@ use super::records::StoreState;
 use super::view::View;
 use super::{paths, register};
 use crate::api::Session;
-use crate::tree::{Change, CreateMode};
+use crate::tree::{Change, CreateMode, Tree};
 
 /// The record's size limit, well below every provider's limit for one write.
 #[doc(hidden)]
@@ -89,6 +89,14 @@ pub async fn update(
         }
         sent = Some(changed);
     }
+}
+
+/// The version of the users in a replica's own state, which is available without a leader.
+#[doc(hidden)]
+pub fn version_in(tree: &Tree) -> Result<u64, Error> {
+    let path = paths::path(paths::USERS)?;
+    let Ok(content) = tree.get(&path) else { return Ok(0) };
+    Ok(access::decode::<Users>(&path, &content.data)?.version)
 }
 
 async fn store(session: &dyn Session, data: Bytes, expected: Option<u64>) -> Result<WriteOutcome, Error> {

@@ -239,11 +239,12 @@ impl Frontend {
         None
     }
 
-    /// Keeps the workload statistics current, also when no client connects.
+    /// Keeps the workload statistics current and flushes the audit log's summaries, also when no client connects.
     #[doc(hidden)]
     pub async fn tick_workload(self, mut stop: watch::Receiver<bool>) {
         while timeout(CHECK_INTERVAL, stop.changed()).await.is_err() {
             self.stats.workload.tick();
+            self.guard.sum_up();
         }
     }
 
@@ -256,7 +257,7 @@ impl Frontend {
         }
     }
 
-    /// Periodically checks the certificates and flushes the audit log's summaries, also when no client connects.
+    /// Periodically checks the certificates, also when no client connects.
     pub async fn tend(self, mut stop: watch::Receiver<bool>) {
         let Some(tls) = &self.config.tls else { return };
         loop {
@@ -272,7 +273,6 @@ impl Frontend {
                 problems.push(problem);
             }
             self.certificate_problems.store(problems.into());
-            self.guard.sum_up();
             if timeout(CHECK_INTERVAL, stop.changed()).await.is_ok() {
                 return;
             }

@@ -2,13 +2,15 @@
 //!
 //! The port opens before the node is ready, because nodes need their Raft links to form a cluster. Until then, all
 //! other connections are refused with the reason.
+//!
+//! Other nodes authenticate with a certificate, or else as [`kv_wire::proof`] describes.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use kv_core::access::Denied;
+use kv_core::access::acl::DEFAULT_USER;
 use kv_core::id::{NodeId, StoreId};
 use kv_listener::{Frontend, SEE_LOG, wrong_port};
 use kv_node::NodeHandle;
@@ -18,9 +20,11 @@ use kv_node::cluster::bootstrap::{Present, Reception};
 use kv_node::peers::inbound;
 use kv_node::stats::Counter;
 use kv_wire::access::Login;
-use kv_wire::frame::{self, FrameReader, GREETING};
+use kv_wire::dial::send;
+use kv_wire::frame::{FrameReader, GREETING};
 use kv_wire::handshake::{Hello, Keeper, Refusal, Role, VERSION_OF_USERS, Welcome};
 use kv_wire::net::{self, Detached, Listener, Stream};
+use kv_wire::proof::{PROOF_REQUIRED, Proof, WRONG_PROOF};
 use kv_wire::relay::RelayHello;
 use kv_wire::release;
 use kv_wire::stranger::Protocol;
@@ -75,8 +79,12 @@ enum Kind {
         version: u16,
         _present: Present,
     },
-    /// With the protocol version.
-    Keeper(Keeper, u16),
+    Keeper {
+        keeper: Keeper,
+        version: u16,
+        /// The version of the users that admitted it, if they did.
+        users_version: Option<u64>,
+    },
 }
 
 impl Admitted {
@@ -94,7 +102,7 @@ enum Rejection {
     /// Already recorded in the audit log.
     Denied(Denied),
     /// Already logged.
-    TooOld(String),
+    Logged(String),
     Refused(Refusal),
 }
 
@@ -146,29 +154,29 @@ impl Handshake {
         let mut reader = FrameReader::new(stream, GREETING);
         let (answer, outcome) = match reader.read_one().await.map(|hello| hello.map(RelayHello::into_parts)) {
             Ok(None) => return Ok(None),
-            Ok(Some((hello, target))) => match self.admit(&hello, reader.get_mut()).await {
+            Ok(Some((hello, target))) => match self.admit(&hello, &mut reader).await {
                 Ok((welcome, admitted)) => (welcome, Ok(Some(admitted.bound_for(target)))),
                 Err(Rejection::Denied(denied)) => (refusal_with(denial_reason(&denied), &hello), Ok(None)),
-                Err(Rejection::TooOld(reason)) => (refusal_with(reason, &hello), Ok(None)),
+                Err(Rejection::Logged(reason)) => (refusal_with(reason, &hello), Ok(None)),
                 Err(Rejection::Refused(refusal)) => (Welcome::Refused(refusal.clone()), Err(io::Error::other(refusal))),
             },
             Err(error) => match Protocol::of(reader.unread()) {
                 Some(other) if other != Protocol::Native => return Err(self.redirect(other, reader.get_mut()).await),
                 // The decoding error could quote a secret.
-                _ if self.frontend.transport.has_tls() => {
+                _ if self.frontend.transport.has_tls() || !self.frontend.guard.is_open() => {
                     (Welcome::Refused(Refusal::NotKv), Err(io::Error::other(Refusal::NotKv)))
                 }
                 _ => (Welcome::Refused(Refusal::NotKv), Err(error)),
             },
         };
-        let mut encoded = BytesMut::new();
-        frame::encode(&answer, GREETING.frame_bytes_max, &mut encoded);
-        reader.get_mut().write_all(&encoded).await?;
-        reader.get_mut().flush().await?;
+        let sent = send(reader.get_mut(), &answer).await;
         match outcome {
-            Ok(Some(admitted)) => Ok(Some((admitted, reader.into_inner()?))),
+            Ok(Some(admitted)) => {
+                sent?;
+                Ok(Some((admitted, reader.into_inner()?)))
+            }
             refused => {
-                // Deliver the refusal before closing.
+                // Deliver the refusal before closing. A node without a proof has closed already.
                 let _ = reader.get_mut().shutdown().await;
                 refused.map(|_| None)
             }
@@ -184,9 +192,9 @@ impl Handshake {
         io::Error::new(io::ErrorKind::InvalidData, format!("wrong port: the client speaks {protocol}"))
     }
 
-    async fn admit(&self, hello: &Hello, stream: &mut Stream) -> Result<(Welcome, Admitted), Rejection> {
-        let (reception, anonymous) =
-            (&self.frontend.reception, Caller::new(&self.frontend.guard, NAME, self.from, stream));
+    async fn admit(&self, hello: &Hello, reader: &mut FrameReader<Stream>) -> Result<(Welcome, Admitted), Rejection> {
+        let reception = &self.frontend.reception;
+        let anonymous = Caller::new(&self.frontend.guard, NAME, self.from, reader.get_mut());
         let name = reception.name();
         let name = name.as_deref().map(String::as_str);
         anonymous.is_heard()?;
@@ -201,19 +209,24 @@ impl Handshake {
             Role::User { name, login } => return self.admit_client(version, &anonymous, name, Some(login)).await,
             Role::Keeper(other) => {
                 let caller = admit_node(&other.node.map_or("a new node".into(), |node| format!("node {node}")))?;
+                let users_version = self.authenticate_keeper(other, &caller, reader).await?;
                 reception.judge_caller(other, self.frontend.env.wall_ms())?;
                 if let (Some(_), Some(node)) = (other.cluster, other.node) {
                     reception.member_calls.note_member(node, Some(&other.address));
                 }
-                let welcome =
-                    Welcome::Keeper { version, cluster: name.unwrap_or_default().into(), keeper: reception.me() };
-                (welcome, Kind::Keeper(other.clone(), version), caller)
+                let cluster = name.unwrap_or_default().into();
+                let welcome = Welcome::Keeper { version, cluster, keeper: reception.me_for(other) };
+                (welcome, Kind::Keeper { keeper: other.clone(), version, users_version }, caller)
             }
             Role::Peer { node, cluster, start, callee, arbiter } => {
                 let peer = format!("node {node}");
                 let caller = admit_node(&peer)?;
                 // First, because a node without a cluster refuses every data link.
                 reception.member_calls.note_member(*node, None);
+                if reception.me().cluster.is_none() {
+                    return Err(self.starting(caller.holder().is_some()).into());
+                }
+                // Before the other checks, because the cluster's ID authenticates a caller without a certificate.
                 reception.judge_peer(*cluster, *start)?;
                 let node = self.frontend.node.borrow().clone().ok_or_else(|| reception.starting())?;
                 if *callee != node.start.store {
@@ -236,10 +249,57 @@ impl Handshake {
         Ok((welcome, Admitted { kind, caller, permit: None }))
     }
 
+    /// Returns the version of the users if they admit the caller, and not a certificate or the cluster's ID.
+    async fn authenticate_keeper(
+        &self,
+        other: &Keeper,
+        caller: &Caller,
+        reader: &mut FrameReader<Stream>,
+    ) -> Result<Option<u64>, Rejection> {
+        let Frontend { guard, reception, .. } = &self.frontend;
+        let cluster = reception.me().cluster;
+        // `Reception::judge_caller` compares the IDs of two members.
+        if caller.holder().is_some() || cluster.is_some() && other.cluster.is_some() {
+            return Ok(None);
+        }
+        // Read first, so that a concurrent change makes the version too old and never too new.
+        let users_version = guard.current_users().version;
+        if guard.is_open() {
+            return Ok(Some(users_version));
+        }
+        // Even a member without the password must keep this node from creating a second cluster.
+        if let (Some(_), Some(node)) = (other.cluster, other.node) {
+            reception.member_calls.note_member(node, None);
+        }
+        let proof = ask_for_proof(reader).await.unwrap_or_default();
+        if cluster.is_some() && proof.cluster == cluster {
+            return Ok(None);
+        }
+        match proof.password {
+            Some(password) if guard.accepts_default_password(&password) => Ok(Some(users_version)),
+            Some(_) => {
+                caller.refuse(Some(DEFAULT_USER), Denied::WrongSecret);
+                Err(Rejection::Logged(WRONG_PROOF.into()))
+            }
+            None => {
+                caller.refuse(None, Denied::Nameless);
+                Err(Rejection::Logged(PROOF_REQUIRED.into()))
+            }
+        }
+    }
+
+    /// The reason can name paths and other nodes, so only an open node gives it to every caller.
+    fn starting(&self, is_trusted: bool) -> Refusal {
+        if is_trusted || self.frontend.guard.is_open() {
+            return self.frontend.reception.starting();
+        }
+        Refusal::Starting { reason: SEE_LOG.into() }
+    }
+
     fn too_old(&self, node: &str, reason: String) -> Rejection {
         self.frontend.stats.count(Counter::ConnectionErrors);
         self.outdated.log(node, self.from.ip(), &reason);
-        Rejection::TooOld(reason)
+        Rejection::Logged(reason)
     }
 
     async fn admit_client(
@@ -251,16 +311,10 @@ impl Handshake {
     ) -> Result<(Welcome, Admitted), Rejection> {
         let Frontend { node, config, reception, .. } = &self.frontend;
         let Some(node) = node.borrow().clone() else {
-            // Users are not loaded yet, so only a certificate can identify an administrator.
+            // The users may be outdated, so only a certificate can identify an administrator.
             let is_admin =
                 anonymous.holder().zip(reception.name()).is_some_and(|(holder, name)| holder.is_admin(&name));
-            let may_see_reason = is_admin || !config.is_locked();
-            return Err(if may_see_reason {
-                reception.starting()
-            } else {
-                Refusal::Starting { reason: SEE_LOG.into() }
-            }
-            .into());
+            return Err(self.starting(is_admin).into());
         };
         if let Some(login) = login {
             let verified = node.verify_password(anonymous, login).await;
@@ -313,16 +367,22 @@ async fn serve(
             drop(stop);
             inbound::serve_peer(node, arbiter, store, version, stream.attach()?).await
         }
-        Kind::Keeper(keeper, version) => {
+        Kind::Keeper { keeper, version, users_version } => {
             drop(stop);
             // A member's coordination link carries no values, so an older release may keep it.
             let refusal = frontend.node.borrow().as_ref().and_then(|node| node.redis.gate.check_peer(version).err());
             match refusal.filter(|_| keeper.cluster.is_none()) {
                 Some(refusal) => Reception::refuse_join(stream.attach()?, refusal.to_string()).await,
-                None => frontend.reception.serve(keeper, version, stream, frontend.env.wall_ms()).await,
+                None => frontend.reception.serve(keeper, version, users_version, stream, frontend.env.wall_ms()).await,
             }
         }
     }
+}
+
+/// `None` if the caller closes the connection or sends anything else.
+async fn ask_for_proof(reader: &mut FrameReader<Stream>) -> Option<Proof> {
+    send(reader.get_mut(), &Welcome::Refused(Refusal::Unproven { reason: PROOF_REQUIRED.into() })).await.ok()?;
+    reader.read_one().await.ok()?
 }
 
 fn denial_reason(denied: &Denied) -> String {

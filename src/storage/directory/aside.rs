@@ -24,9 +24,11 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use kv_core::id::StoreId;
+use kv_core::id::{ClusterId, StoreId};
 
-use super::{COORDINATION, ENGINE, Identity, StorageError, beside, clean, disk, progress, ring, write_identity};
+use super::{
+    COORDINATION, ENGINE, Identity, StorageError, beside, clean, disk, progress, read_identity, ring, write_identity,
+};
 
 /// The entries that move, besides `store.toml`.
 pub(super) const CONTENT: [&str; 5] = [ENGINE, COORDINATION, ring::FILE, clean::FILE, progress::FILE];
@@ -52,6 +54,11 @@ fn folders(path: &Path) -> impl Iterator<Item = PathBuf> {
 /// Whether the directory at `path` contains a quarantined store.
 pub(super) fn is_in(path: &Path) -> bool {
     folders(path).next().is_some()
+}
+
+pub(super) fn last_cluster(path: &Path) -> Option<ClusterId> {
+    let last = folders(path).max_by_key(|folder| folder.metadata().and_then(|metadata| metadata.modified()).ok())?;
+    Some(read_identity(&last).ok()??.joined?.cluster)
 }
 
 fn old_copy_marker(successor: StoreId) -> String {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_core::id::{NodeId, StoreId};
+use kv_core::id::{ClusterId, NodeId, StoreId};
 
 use super::{FreeSpace, Home, Identity, Joined, JournalCut, coordination, holdings, release};
 use crate::directory::{DataDir, ENGINE, Expected, Note};
@@ -103,6 +103,10 @@ impl Home for DiskHome {
 
     fn has_set_aside(&self) -> bool {
         self.directory.has_set_aside()
+    }
+
+    fn former_cluster(&self) -> Option<ClusterId> {
+        self.directory.former_cluster()
     }
 
     fn note_beside(&self) {

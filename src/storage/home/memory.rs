@@ -8,7 +8,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use kv_core::id::StoreId;
+use kv_core::id::{ClusterId, StoreId};
 use kv_core::sync::lock;
 use redb::backends::InMemoryBackend;
 
@@ -176,6 +176,10 @@ impl Home for MemoryHome {
 
     fn has_set_aside(&self) -> bool {
         !lock(&self.directory.metadata).aside.is_empty()
+    }
+
+    fn former_cluster(&self) -> Option<ClusterId> {
+        Some(lock(&self.directory.metadata).aside.last()?.identity.joined.as_ref()?.cluster)
     }
 
     fn holdings(&mut self) -> String {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rustls::ServerConfig;
 
 use super::super::net::{Destination, Stream};
+use super::super::proof::Proof;
 use super::Tls;
 
 /// The first byte of a TLS handshake.
@@ -16,6 +17,8 @@ pub struct Transport {
     tls: Option<Tls>,
     /// True without a certificate, and while the cluster migrates to TLS.
     allows_plaintext: bool,
+    /// For a node that asks for it.
+    pub(crate) proof: Option<Arc<Proof>>,
 }
 
 impl Default for Transport {
@@ -27,7 +30,13 @@ impl Default for Transport {
 impl Transport {
     pub fn new(tls: Option<Tls>, is_insecure: bool) -> Transport {
         let allows_plaintext = is_insecure || tls.is_none();
-        Transport { tls, allows_plaintext }
+        Transport { tls, allows_plaintext, proof: None }
+    }
+
+    /// Lets a node connect to nodes that have a password.
+    #[doc(hidden)]
+    pub fn with_proof(self, proof: Proof) -> Transport {
+        Transport { proof: (proof != Proof::default()).then(|| proof.into()), ..self }
     }
 
     /// Whether connections may use TLS, whose handshakes cost CPU time.

@@ -130,7 +130,7 @@ pub fn info(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
 
 pub fn myshardid(_: &mut Arguments, session: &mut Session) -> CommandResult {
     let node = session.node();
-    let id = if node.has_single_primary() { node.cluster.0 } else { node.start.store.0 };
+    let id = if node.has_single_primary() { node.cluster.public_part().0 } else { node.start.store.0 };
     Ok(Reply::text(format!("{id:040x}")))
 }
 

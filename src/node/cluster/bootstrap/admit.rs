@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use kv_coordination::nookeeper::types::RaftId;
+use kv_coordination::registry;
 use kv_wire::boxed;
 use kv_wire::frame::{self, FrameReader, GREETING};
 use kv_wire::handshake::{Keeper, VERSION_10};
@@ -22,12 +23,22 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Reception {
     /// Answers a join request, or hands a member's coordination link to the embedded service.
+    /// `users_version` is that of the users by which the caller was authenticated, unless it has a certificate or knows
+    /// the cluster's ID.
     #[boxed]
-    pub async fn serve(&self, from: Keeper, version: u16, stream: Detached, wall_ms: u64) -> io::Result<()> {
+    pub async fn serve(
+        &self,
+        from: Keeper,
+        version: u16,
+        users_version: Option<u64>,
+        stream: Detached,
+        wall_ms: u64,
+    ) -> io::Result<()> {
         match self.nookeeper.get() {
             // A node without a cluster can only ask to join.
             _ if from.cluster.is_none() => {
-                Self::answer(stream.attach()?, |join| async move { self.admit(&join, version, wall_ms).await }).await
+                let admit = |join| async move { self.admit(&join, version, users_version, wall_ms).await };
+                Self::answer(stream.attach()?, admit).await
             }
             Some(nookeeper) => {
                 nookeeper.serve(from, stream);
@@ -57,7 +68,7 @@ impl Reception {
         .await?
     }
 
-    async fn admit(&self, join: &Join, version: u16, wall_ms: u64) -> Joined {
+    async fn admit(&self, join: &Join, version: u16, users_version: Option<u64>, wall_ms: u64) -> Joined {
         if self.me().cluster.is_none() {
             return self.judge_founder(join);
         }
@@ -69,6 +80,9 @@ impl Reception {
             }
             return Joined::UseZooKeeper(address.clone());
         }
+        if let Err(reason) = self.check_users(users_version) {
+            return Joined::NotYet { reason };
+        }
         if let Some(admission) = self.admit_founding_member(join) {
             return Joined::Admitted(admission);
         }
@@ -77,13 +91,28 @@ impl Reception {
             Ok(session) => session,
             Err(error) => return Joined::NotYet { reason: error.to_string() },
         };
-        let registered = register(&*session, join, &self.vacancies, wall_ms).await;
+        // The local replica is certain to be current only now that a session has opened.
+        let registered = match self.check_users(users_version) {
+            Ok(()) => register(&*session, join, &self.vacancies, wall_ms).await,
+            Err(reason) => Err(registry::Error::Awaited { reason }),
+        };
         // If closing fails, the session expires.
         let _ = session.close().await;
         match registered {
             Ok(admission) => Joined::Admitted(admission),
             Err(error) if error.retryable_anew() => Joined::NotYet { reason: error.to_string() },
             Err(error) => Joined::Refused { reason: error.to_string() },
+        }
+    }
+
+    /// Fails if the users have changed since `version`. A member that was down may have missed a new password, and the
+    /// caller's next handshake is checked against it.
+    fn check_users(&self, version: Option<u64>) -> Result<(), String> {
+        let (Some(version), Some(nookeeper)) = (version, self.nookeeper.get()) else { return Ok(()) };
+        match nookeeper.with_state(|state| registry::users::version_in(state.tree())) {
+            Ok(current) if current <= version => Ok(()),
+            Ok(_) => Err("the member has not applied the latest change of the users yet".into()),
+            Err(error) => Err(error.to_string()),
         }
     }
 

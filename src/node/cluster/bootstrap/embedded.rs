@@ -11,7 +11,9 @@ use kv_coordination::registry;
 use kv_coordination::tree::Path;
 use kv_core::id::{ClusterId, NodeId, StoreId};
 use kv_core::mutant;
+use kv_wire::dial::DialError;
 use kv_wire::join::{Admission, Join, Joined};
+use kv_wire::proof::lacks_password;
 use rand::Rng;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -204,8 +206,9 @@ impl Bootstrap {
         };
         let join = self.join();
         let (mut refusals, mut silent) = (vec![], vec![]);
-        for seed in seeds {
-            match self.join_client().ask(&seed, &join).await {
+        let mut denials = 0;
+        for seed in &seeds {
+            match self.join_client().ask(seed, &join).await {
                 Ok(Joined::Admitted(admission)) => return self.adopt(admission).map(|()| None),
                 Ok(Joined::UseZooKeeper(address)) => {
                     self.switch_to_zookeeper(address);
@@ -215,8 +218,17 @@ impl Bootstrap {
                 Ok(Joined::NotYet { reason }) if refusals.contains(&reason) => {}
                 Ok(Joined::NotYet { reason }) => refusals.push(reason),
                 Ok(Joined::Refused { reason }) => return Err(BootstrapError::Refused(reason)),
+                Err(DialError::Refused(refusal)) if lacks_password(&refusal) => {
+                    denials += 1;
+                    refusals.push(format!("{seed}: {refusal}"));
+                }
                 Err(error) => silent.push(format!("{seed}: {error}")),
             }
+        }
+        // One seed may have missed a change of the password. A node that could create a cluster keeps waiting, because
+        // a restart would forget the members that have called.
+        if self.config.node.joins() && denials == seeds.len() {
+            return Err(BootstrapError::Refused(refusals.join("; ")));
         }
         Ok(Some((refusals, silent)))
     }
@@ -230,7 +242,7 @@ impl Bootstrap {
             .map_err(|error| BootstrapError::Service(error.to_string()))?;
         let cluster = ClusterId(self.rng.random());
         let (name, node, store) = (self.config.cluster.name.clone(), self.config.node.id, self.start().store);
-        log::info!("creating cluster '{name}' ({cluster}) with {} nodes", founders.len());
+        log::info!("creating cluster '{name}' ({cluster:?}) with {} nodes", founders.len());
         self.adopt(Admission { cluster, name, node, store, generation: 0 })?;
         Ok(founders)
     }
@@ -247,7 +259,7 @@ impl Bootstrap {
             timing: timing(&self.config.cluster.coordination, self.config.node.timing.connect_timeout_ms),
             seed: self.rng.random(),
             judge: std::sync::Arc::new(move |keeper| reception.judge_keeper(keeper)),
-            transport: self.config.node.transport(),
+            transport: self.transport(),
             cluster: self.reception.name().map(|name| name.to_string()),
         };
         let nookeeper = self.thread.run(Nookeeper::start(parts)).await?;
@@ -356,7 +368,7 @@ impl Bootstrap {
             cluster: self.reception.name().map(|name| name.to_string()),
             keeper: self.reception.me(),
             timeout: Duration::from_millis(self.config.node.timing.connect_timeout_ms),
-            transport: self.config.node.transport(),
+            transport: self.transport(),
         }
     }
 

@@ -20,7 +20,8 @@ const CALLERS_MAX: usize = 256;
 /// The calls since this node started. They are never forgotten, because a member that falls silent still has its data.
 #[derive(Default)]
 pub struct MemberCalls {
-    /// Only a coordination link names its caller's address.
+    /// Only a coordination link names its caller's address. A node with a password records it only if the caller knows
+    /// that password, because it would send it there.
     members: Mutex<BTreeMap<NodeId, Option<String>>>,
     distrusting: OnceLock<IpAddr>,
 }
@@ -55,8 +56,8 @@ impl MemberCalls {
     pub(super) fn objection(&self, cluster: &ClusterConfig) -> Option<String> {
         if let Some(node) = lock(&self.members).keys().find(|node| cluster.node(**node).is_none()) {
             return Some(format!(
-                "this node creates no cluster, because node {node} expects a member at its address. To create one, \
-                 stop the old cluster and restart this node"
+                "this node creates no cluster, because node {node} expects a member at its address. If this node does \
+                 not rejoin, restart it with --join. To create a cluster, stop the old one and restart this node"
             ));
         }
         let from = self.distrusting.get().filter(|_| cluster.nodes.len() == 1)?;

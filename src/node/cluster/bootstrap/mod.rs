@@ -10,6 +10,8 @@
 //!    rolled back, a clone that runs beside its original (`callers`) and a member of another cluster. The refusing node
 //!    raises an alarm about such copies (`suspects`). A member that the cluster no longer knows asks to join again
 //!    (`readmission`).
+//! 4. Without TLS, a node that has a password accepts only callers that know the cluster's ID or the password
+//!    ([`kv_wire::proof`]).
 //!
 //! None of this is on the request path. An existing member can serve from its last known ring even if no peer responds.
 
@@ -43,15 +45,19 @@ use kv_coordination::{SharedSession, nookeeper};
 use kv_core::id::{ClusterId, NodeId, Start, StoreId};
 use kv_storage::StorageError;
 use kv_storage::home::{Home, Joined};
+use kv_wire::access::Secret;
 use kv_wire::boxed;
 use kv_wire::handshake::Keeper;
 use kv_wire::join::{Admission, Join};
+use kv_wire::proof::Proof;
+use kv_wire::tls::Transport;
 use rand::Rng;
 use rand::rngs::StdRng;
 pub use reception::Reception;
 pub use thread::Thread;
 use vacancy::Vacancies;
 
+use crate::clients::access::Guard;
 use crate::runtime::env::{Env, Purpose};
 
 /// The data directory, shared by the node and its coordination thread.
@@ -139,6 +145,16 @@ impl Bootstrap {
         self.reception.clone()
     }
 
+    /// Gives `guard` the users of the last run. Call it before the ports open: until then, a node whose password is not
+    /// in its configuration would count as open.
+    #[doc(hidden)]
+    pub fn recall_users(&self, guard: &Guard) {
+        let saved = lock(&self.home).load_ring();
+        if let Some((_, users)) = saved.and_then(|content| registry::decode_membership(&content).ok()) {
+            guard.users.store(users.into());
+        }
+    }
+
     /// Makes the node a member, waiting indefinitely if necessary. Uses the `given` coordination service, or starts the
     /// configured one.
     #[boxed]
@@ -197,6 +213,13 @@ impl Bootstrap {
         self.reception.me().cluster.is_some()
     }
 
+    /// For Raft links, which may have to prove that this node belongs to the cluster or knows its password.
+    fn transport(&self) -> Transport {
+        let cluster = self.reception.me().cluster.or_else(|| lock(&self.home).former_cluster());
+        let password = self.config.node.resp.password.clone().map(Secret);
+        self.config.node.transport().with_proof(Proof { cluster, password })
+    }
+
     /// Durably and permanently assigns the store to a cluster.
     fn adopt(&mut self, admission: Admission) -> Result<(), BootstrapError> {
         let Admission { cluster, name, node, store, generation } = admission;
@@ -206,7 +229,7 @@ impl Bootstrap {
             home.set_generation(generation)?;
         }
         self.learn(name.clone(), node);
-        log::info!("store {store} belongs to node {node} of cluster '{name}' ({cluster})");
+        log::info!("store {store} belongs to node {node} of cluster '{name}' ({cluster:?})");
         Ok(())
     }
 

@@ -74,6 +74,13 @@ impl Reception {
         Keeper::clone(&self.me.load())
     }
 
+    /// This node's identity for a caller. Only one that knows the cluster's ID gets all of it.
+    #[doc(hidden)]
+    pub fn me_for(&self, caller: &Keeper) -> Keeper {
+        let me = self.me();
+        if me.cluster == caller.cluster { me } else { Keeper { cluster: me.cluster.map(ClusterId::public_part), ..me } }
+    }
+
     pub fn name(&self) -> Option<Arc<String>> {
         self.name.load_full()
     }
@@ -161,7 +168,7 @@ impl Reception {
     }
 
     fn judge_cluster(&self, own: ClusterId, theirs: ClusterId) -> Result<(), Refusal> {
-        if own == theirs { Ok(()) } else { Err(Refusal::OtherCluster { id: own }) }
+        if own == theirs { Ok(()) } else { Err(Refusal::OtherCluster { id: own.public_part() }) }
     }
 
     /// Checks a start against the embedded service's local state, which is available without a leader, or else against
@@ -189,7 +196,7 @@ fn refusal(verdict: Verdict) -> Option<Refusal> {
         Verdict::RolledBack { store, seen, .. } => Some(Refusal::RolledBack { store, seen }),
         Verdict::Cloned { store, address } => Some(Refusal::Cloned { store, address }),
         Verdict::Replaced { store, by, .. } => Some(Refusal::Replaced { store, by }),
-        Verdict::OtherCluster { id, .. } => Some(Refusal::OtherCluster { id }),
+        Verdict::OtherCluster { id, .. } => Some(Refusal::OtherCluster { id: id.public_part() }),
         Verdict::Forgotten { store } => Some(Refusal::NotAMember { store }),
         Verdict::Unknown { .. } | Verdict::Left { .. } => None,
     }
