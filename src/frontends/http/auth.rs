@@ -6,12 +6,10 @@
 use std::cell::RefCell;
 use std::future::{Ready, ready};
 
-use actix_web::body::MessageBody;
-use actix_web::dev::{Payload, ServiceRequest, ServiceResponse};
+use actix_web::dev::{Payload, ServiceResponse};
 use actix_web::http::header::{AUTHORIZATION, HeaderValue, USER_AGENT};
 use actix_web::http::{ConnectionType, StatusCode};
-use actix_web::middleware::Next;
-use actix_web::{Error, FromRequest, HttpRequest, web};
+use actix_web::{FromRequest, HttpRequest, web};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures_util::future::{Either, LocalBoxFuture};
@@ -30,12 +28,14 @@ struct State {
     caller: Caller,
     /// The `Authorization` header that authenticated `caller`.
     header: Option<HeaderValue>,
+    /// Whether the node has ignored the credentials in `header`, because it was open.
+    is_ignored: bool,
     permit: ConnectionPermit,
 }
 
 impl ConnectionAuth {
     pub fn new(anonymous: Caller, permit: ConnectionPermit) -> ConnectionAuth {
-        ConnectionAuth(RefCell::new(State { caller: anonymous, header: None, permit }))
+        ConnectionAuth(RefCell::new(State { caller: anonymous, header: None, is_ignored: false, permit }))
     }
 }
 
@@ -64,7 +64,14 @@ impl Authenticated {
 fn cached_caller(request: &HttpRequest) -> Option<Caller> {
     let state = request.conn_data::<ConnectionAuth>()?.0.borrow();
     let is_current = !state.caller.is_stranger() && state.header.as_ref() == request.headers().get(AUTHORIZATION);
+    if state.is_ignored && !is_open(request) {
+        return None;
+    }
     is_current.then(|| state.caller.clone())
+}
+
+fn is_open(request: &HttpRequest) -> bool {
+    request.app_data::<web::Data<Backend>>().is_some_and(|backend| backend.is_open())
 }
 
 async fn log_in(request: HttpRequest) -> HttpResult<Authenticated> {
@@ -76,8 +83,9 @@ async fn log_in(request: HttpRequest) -> HttpResult<Authenticated> {
     caller.is_heard()?;
     let node = backend.with_node(NodeHandle::clone)?;
     let header = request.headers().get(AUTHORIZATION);
-    // A proxy in front of a node without TLS may forward its own credentials.
-    let login = header.and_then(basic).filter(|login| caller.is_encrypted() || node.guard.knows(&login.user));
+    // A proxy in front of an open node without TLS may forward its own credentials.
+    let mut login = header.and_then(basic);
+    let ignored = login.take_if(|login| !caller.is_encrypted() && backend.is_open() && !node.guard.knows(&login.user));
     if let Some(login) = &login {
         node.verify_password(&caller, login).await?;
     }
@@ -87,26 +95,22 @@ async fn log_in(request: HttpRequest) -> HttpResult<Authenticated> {
     backend.admit_connection(&caller, &mut state.permit)?;
     state.caller = logged_in.clone();
     state.header = header.cloned();
+    state.is_ignored = ignored.is_some();
     Authenticated::check(logged_in)
 }
 
 /// Authenticates only if that is required, so that an open node can serve static pages before it is ready.
 pub async fn authenticate_if_required(request: &HttpRequest, backend: &Backend) -> HttpResult<()> {
-    if backend.is_locked() { Authenticated::extract(request).await.map(drop) } else { Ok(()) }
+    if backend.is_open() { Ok(()) } else { Authenticated::extract(request).await.map(drop) }
 }
 
-/// Middleware that closes unauthenticated connections after their first response.
-pub async fn close_unauthenticated(
-    request: ServiceRequest,
-    next: Next<impl MessageBody>,
-) -> Result<ServiceResponse<impl MessageBody>, Error> {
-    let mut response = next.call(request).await?;
+/// Closes an unauthenticated connection after its first response, unless the node is open.
+pub fn close_unauthenticated<B>(response: &mut ServiceResponse<B>) {
     let is_anonymous =
         response.request().conn_data::<ConnectionAuth>().is_none_or(|auth| auth.0.borrow().caller.is_stranger());
-    if is_anonymous || response.status() == StatusCode::UNAUTHORIZED {
+    if (is_anonymous || response.status() == StatusCode::UNAUTHORIZED) && !is_open(response.request()) {
         response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
     }
-    Ok(response)
 }
 
 fn basic(header: &HeaderValue) -> Option<Login> {

@@ -56,9 +56,9 @@ impl Backend {
         Backend { frontend, worker, batch: RefCell::default() }
     }
 
-    /// Whether authentication is required.
-    pub fn is_locked(&self) -> bool {
-        self.frontend.config.is_locked()
+    /// Whether an anonymous client has every permission.
+    pub fn is_open(&self) -> bool {
+        self.frontend.guard.is_open()
     }
 
     /// Why clients would reject the node's certificates.
@@ -78,7 +78,7 @@ impl Backend {
 
     /// Calls `f` with the node, or fails with 503 if the node is not ready.
     pub fn with_node<T>(&self, f: impl FnOnce(&NodeHandle) -> T) -> HttpResult<T> {
-        let reason = || if self.is_locked() { SEE_LOG.into() } else { self.frontend.reception.waits_for() };
+        let reason = || if self.is_open() { self.frontend.reception.waits_for() } else { SEE_LOG.into() };
         self.frontend.node.borrow().as_ref().map(f).ok_or_else(|| HttpError::not_ready(&reason()))
     }
 

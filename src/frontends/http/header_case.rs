@@ -3,22 +3,13 @@
 //! HTTP ignores case, but Riak's PHP and Erlang clients look up `X-Riak-Vclock` case-sensitively. A client that misses
 //! it writes without a context and overwrites values that it has not read.
 
-use actix_web::Error;
-use actix_web::body::MessageBody;
-use actix_web::dev::{ServiceRequest, ServiceResponse};
+use actix_web::dev::ServiceResponse;
 use actix_web::http::header::HeaderName;
-use actix_web::middleware::Next;
 
 use super::metadata::INDEX_PREFIX;
 
-/// Middleware for response headers.
-pub async fn capitalize(
-    request: ServiceRequest,
-    next: Next<impl MessageBody>,
-) -> Result<ServiceResponse<impl MessageBody>, Error> {
-    let mut response = next.call(request).await?;
+pub fn capitalize<B>(response: &mut ServiceResponse<B>) {
     response.response_mut().head_mut().set_camel_case_headers(true);
-    Ok(response)
 }
 
 /// Capitalizes a header name in a multipart body, where index headers stay in lower case.

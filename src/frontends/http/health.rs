@@ -30,7 +30,7 @@ pub async fn ready(backend: web::Data<Backend>, readiness: web::Data<Readiness>)
     };
     // This endpoint is unauthenticated, and the reason can contain file paths.
     let why = own.read_only.as_deref();
-    let why = why.map(|why| if backend.is_locked() { "run `kv-cli status` for the reason" } else { why });
+    let why = why.map(|why| if backend.is_open() { why } else { "run `kv-cli status` for the reason" });
     let mut faults = backend.certificate_problems();
     if own.has_invalid_certificate && faults.is_empty() {
         faults.push("invalid certificate".into());

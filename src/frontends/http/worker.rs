@@ -8,10 +8,11 @@ use std::time::Duration;
 use actix_http::{HttpService, Protocol};
 use actix_rt::Arbiter;
 use actix_service::{Service, ServiceFactory, map_config};
-use actix_web::App;
-use actix_web::dev::AppConfig;
-use actix_web::middleware::{Condition, from_fn};
+use actix_web::body::MessageBody;
+use actix_web::dev::{AppConfig, ServiceRequest, ServiceResponse};
+use actix_web::middleware::{Next, from_fn};
 use actix_web::web::Data;
+use actix_web::{App, Error};
 use kv_listener::{Accepted, Frontend};
 use kv_node::clients::access::Caller;
 use kv_node::runtime::tasks;
@@ -66,8 +67,7 @@ impl Worker {
             .app_data(origins)
             .app_data(hosts)
             .wrap(from_fn(cors::guard))
-            .wrap(Condition::new(frontend.config.is_locked(), from_fn(auth::close_unauthenticated)))
-            .wrap(from_fn(header_case::capitalize))
+            .wrap(from_fn(finish_response))
             .configure(routes);
         // The service has no parameter for a connection's state. It asks for that within `call`.
         let next_auth = Rc::new(Cell::new(None::<ConnectionAuth>));
@@ -100,4 +100,15 @@ impl Worker {
             });
         }
     }
+}
+
+/// One middleware does both, because each costs every request an allocation.
+async fn finish_response(
+    request: ServiceRequest,
+    next: Next<impl MessageBody>,
+) -> Result<ServiceResponse<impl MessageBody>, Error> {
+    let mut response = next.call(request).await?;
+    auth::close_unauthenticated(&mut response);
+    header_case::capitalize(&mut response);
+    Ok(response)
 }
