@@ -98,10 +98,10 @@ impl Builder {
         self
     }
 
-    /// Authenticates with a user name and the secret that `kv-cli user add` printed.
+    /// Authenticates with a user name and the secret that `kv-cli user add` printed, or its password.
     ///
     /// The [`tls`](Builder::tls) file then needs only the CA certificates (`ca.crt`). Without TLS, the client refuses
-    /// to send the secret to another machine.
+    /// to send the secret to another machine, unless the user is `default`, whose password protects nodes without TLS.
     pub fn user(mut self, name: impl Into<String>, secret: impl Into<String>) -> Builder {
         self.0.login = Some(Login { user: name.into(), secret: Secret::from_input(&secret.into()) });
         self

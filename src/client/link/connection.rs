@@ -7,6 +7,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kv_core::access::Denied;
+use kv_core::access::acl::DEFAULT_USER;
 use kv_core::backoff::Backoff;
 use kv_core::collection::value_of;
 use kv_core::id::{NodeId, StoreId};
@@ -15,7 +17,9 @@ use kv_core::version::Object;
 use kv_wire::access::{AccessRequest, Login, PASSWORDS_NEED_UPGRADE, sets_password};
 use kv_wire::envelope::{Envelope, RequestEnvelope, ResponseEnvelope};
 use kv_wire::frame::{self, FrameError, FrameLimits, FrameReader, GREETING};
-use kv_wire::handshake::{Hello, Refusal, Role, VERSION_7, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, Welcome};
+use kv_wire::handshake::{
+    Hello, Refusal, Role, VERSION_7, VERSION_10, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, Welcome,
+};
 use kv_wire::message::{ToClient, ToNode};
 use kv_wire::net::{Destination, Stream};
 use kv_wire::progress::ProgressWriter;
@@ -139,10 +143,46 @@ pub(super) struct Connection {
 }
 
 pub(super) async fn dial_directly(address: &str, options: &ConnectOptions) -> Result<Connection, String> {
-    dial(address, None, options).await
+    dial_with_fallback(DialPath::Direct(address), options).await
 }
 
 pub(super) async fn dial_relayed(relay: &Relay, options: &ConnectOptions) -> Result<Connection, String> {
+    dial_with_fallback(DialPath::Relayed(relay), options).await
+}
+
+#[derive(Clone, Copy)]
+enum DialPath<'a> {
+    Direct(&'a str),
+    Relayed(&'a Relay),
+}
+
+impl DialPath<'_> {
+    async fn dial(self, options: &ConnectOptions) -> Result<Connection, String> {
+        match self {
+            DialPath::Direct(address) => dial(address, None, options).await,
+            DialPath::Relayed(relay) => dial_through(relay, options).await,
+        }
+    }
+}
+
+/// Before protocol version 10, the password of the default user is valid only on the Redis port, and the native port is
+/// open. A client that has the password must reach both kinds of node during a rolling upgrade.
+async fn dial_with_fallback(path: DialPath<'_>, options: &ConnectOptions) -> Result<Connection, String> {
+    let error = match path.dial(options).await {
+        Ok(connection) => return Ok(connection),
+        Err(error) => error,
+    };
+    let is_default = options.login.as_ref().is_some_and(|login| login.user == DEFAULT_USER);
+    if !is_default || options.transport.has_tls() || error != Denied::WrongSecret.told() {
+        return Err(error);
+    }
+    match path.dial(&ConnectOptions { login: None, ..options.clone() }).await {
+        Ok(connection) if connection.version < VERSION_10 => Ok(connection),
+        _ => Err(error),
+    }
+}
+
+async fn dial_through(relay: &Relay, options: &ConnectOptions) -> Result<Connection, String> {
     let outer = dial(&relay.via, Some(relay.node), options).await?;
     if outer.node == relay.node {
         return Ok(outer);
@@ -191,7 +231,8 @@ async fn handshake(stream: Stream, target: Option<NodeId>, options: &ConnectOpti
     let classify = |error| classify(error, options);
     let role = match options.login.clone() {
         None => Role::Client { name },
-        Some(login) if stream.is_private() => Role::User { name, login },
+        // The default user's password exists to protect nodes without TLS.
+        Some(login) if stream.is_private() || login.user == DEFAULT_USER => Role::User { name, login },
         Some(_) => {
             return Err(tls_failure("sending a secret to another machine requires TLS; set the CA certificate"));
         }

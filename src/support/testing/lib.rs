@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use kv_client::{self as client, Client, ClientError};
 use kv_config::{Config, Loader, Overrides, Settings, StartMode, SyncPolicy};
+use kv_core::access::acl::DEFAULT_USER;
 use kv_core::id::NodeId;
 use kv_daemon::process::RunError;
 pub use links::{wait_until_linked, wait_until_ready};
@@ -172,6 +173,7 @@ impl Cluster {
     }
 
     /// Connects a client with default settings. With TLS it uses the first node's certificate, which has full access.
+    /// Otherwise it uses `resp.password`, if that is set.
     ///
     /// # Errors
     /// [`ClusterError::Client`] if no node is running.
@@ -180,8 +182,14 @@ impl Cluster {
     }
 
     fn client_builder(&self) -> client::Builder {
-        let tls = self.settings.values().map(Settings::config).find_map(|config| config.node.tls.as_ref());
-        tls.map_or_else(Client::builder, |tls| Client::builder().tls(tls.path()))
+        let nodes = || self.settings.values().map(|settings| &settings.config().node);
+        if let Some(tls) = nodes().find_map(|node| node.tls.as_ref()) {
+            return Client::builder().tls(tls.path());
+        }
+        match nodes().find_map(|node| node.resp.password.as_ref()) {
+            Some(password) => Client::builder().user(DEFAULT_USER, password),
+            None => Client::builder(),
+        }
     }
 
     /// The `host:port` of every node, running or not, ordered by id.

@@ -15,8 +15,9 @@ pub fn advice(failed: &CliError, cluster: &str) -> Option<String> {
     let status = format!("`kv-cli{cluster} status`");
     let advice = match (error, failed.exit()) {
         (ClientError::Connect { .. }, _) if error.is_denied() || error.is_tls_failure() => {
-            "Set KV_TLS to a file from `kv-cli certs`: your own .pem, or ca.crt together with KV_USER and \
-             KV_SECRET. For `kv-server redis`, pass its dir as --node-dir."
+            "If the cluster has a password and no TLS, set KV_SECRET to that password. With TLS, set KV_TLS to a file \
+             from `kv-cli certs`: your own .pem, or ca.crt together with KV_USER and KV_SECRET. For `kv-server redis`, \
+             pass its dir as --node-dir."
                 .into()
         }
         (_, Exit::Denied) => "An administrator can list permissions with `kv-cli user list` and add them with \

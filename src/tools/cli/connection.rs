@@ -11,6 +11,8 @@ use kv_cli_runtime::duration::duration;
 use kv_cli_runtime::{CliError, quoted};
 use kv_client::{Builder, Client, servers};
 use kv_config::resolve;
+use kv_core::access::acl::DEFAULT_USER;
+use kv_wire::tls::Tls;
 
 use crate::node_directory::NodeDirectory;
 use crate::options::path;
@@ -38,7 +40,8 @@ pub struct ConnectOptions {
     #[arg(long, value_name = "FILE", global = true, value_parser = path_or_empty())]
     #[arg(env = "KV_TLS", hide_env_values = true)]
     tls: Option<PathBuf>,
-    /// Authenticate as this user, with the secret in the KV_SECRET environment variable
+    /// Authenticate as this user, with the secret in the KV_SECRET environment variable [default: the user `default`,
+    /// if KV_SECRET is set and there is no client certificate]
     #[arg(long = "user", value_name = "NAME", global = true, env = "KV_USER", hide_env_values = true)]
     login: Option<String>,
     /// Request timeout, such as 500ms or 2s
@@ -73,12 +76,23 @@ impl ConnectOptions {
         } else if let Some(directory) = self.node_dir() {
             client = client.tls(NodeDirectory::find(&directory)?.certificate()?);
         }
-        if let Some(user) = self.login.as_ref().filter(|user| !user.is_empty()) {
-            let missing = || CliError::Usage(format!("set {KV_SECRET} to the secret of user {user}"));
-            client = client
-                .user(user, std::env::var(KV_SECRET).ok().filter(|secret| !secret.is_empty()).ok_or_else(missing)?);
+        let user = self.login.as_ref().filter(|user| !user.is_empty());
+        let secret = std::env::var(KV_SECRET).ok().filter(|secret| !secret.is_empty());
+        match (user, secret) {
+            (Some(user), Some(secret)) => client = client.user(user, secret),
+            (Some(user), None) => return Err(CliError::Usage(format!("set {KV_SECRET} to the secret of user {user}"))),
+            (None, Some(secret)) if !self.has_certificate() => client = client.user(DEFAULT_USER, secret),
+            (None, _) => {}
         }
         Ok(client.connect().await?)
+    }
+
+    /// Whether a certificate names the user.
+    fn has_certificate(&self) -> bool {
+        match self.tls() {
+            Some(file) => Tls::new(file).holder().is_some(),
+            None => self.node_dir().is_some(),
+        }
     }
 
     /// A client of the selected cluster, without credentials.

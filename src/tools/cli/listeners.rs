@@ -36,7 +36,7 @@ impl Listeners {
             return;
         }
         output.lines(format_args!(
-            "\n* TLS and authentication are still optional (insecure = true): node {}.",
+            "\n* TLS is still optional (insecure = true), and so is authentication without a password: node {}.",
             list(&open)
         ));
         if certified.values().all(|doors| doors.stragglers.is_empty()) {

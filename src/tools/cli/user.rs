@@ -185,8 +185,8 @@ fn advised(error: ClientError, cli: &str) -> CliError {
 fn report_unconfirmed(report: &UsersReport, cli: &str) -> Exit {
     if !report.is_locked {
         note(
-            "Authentication is not enforced: anonymous clients have full access until the nodes set tls and remove \
-             insecure = true.",
+            "Authentication is not enforced: anonymous clients have full access until the user default has a password \
+             (resp.password), or the nodes set tls and remove insecure = true.",
         );
     }
     if report.missing.is_empty() {

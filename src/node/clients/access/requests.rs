@@ -374,7 +374,7 @@ impl NodeHandle {
             }
         };
         let missing = self.gateway.missing(users.version, wait, until).await?;
-        Ok(AccessAnswer::Users(UsersReport::new(&users, missing, self.guard.is_locked)))
+        Ok(AccessAnswer::Users(UsersReport::new(&users, missing, !self.guard.is_open())))
     }
 }
 
