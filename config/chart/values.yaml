@@ -25,12 +25,13 @@ cpu: 500m
 eventLoops: 2
 
 tls:
-  # With false, every pod of the Kubernetes cluster can use and administer KV.
+  # With false and without a password, every pod of the Kubernetes cluster can use and administer KV.
   enabled: true
   # A Secret with tls.pem, or with tls.crt, tls.key and ca.crt. Empty for RELEASE-tls.
   secretName: ""
 
-# Admits Redis clients with a password and without TLS, as `requirepass` does. The other ports still require TLS.
+# Admits Redis clients with a password and without TLS, as `requirepass` does. With tls.enabled, the other ports still
+# require TLS. Otherwise they require this password, as that of the user `default`.
 password:
   # A Secret with the password, which must have no line break and no '''. Empty for none.
   secretName: ""
@@ -57,8 +58,8 @@ backup:
 # Needs the Prometheus Operator.
 monitoring:
   enabled: false
-  # With TLS, a Secret with ca.crt, and the username and password of a user with the watch permission. Empty for
-  # RELEASE-monitoring.
+  # With TLS or a password, a Secret with the username and password of a user with the watch permission, and for TLS
+  # with ca.crt. Empty for RELEASE-monitoring.
   secretName: ""
   # The labels by which your Prometheus selects monitors and rules.
   labels: {}

@@ -77,22 +77,25 @@ impl Config {
     fn warnings_with(&self, redis_port: &RedisPortConfig) -> Vec<String> {
         let node = &self.node;
         let mut warnings = Vec::new();
-        if node.insecure {
+        let is_open = node.insecure && node.resp.password.is_none();
+        if node.insecure && !is_open {
+            let warning = "UNENCRYPTED: clients and nodes may send the password and data without TLS (insecure = true)";
+            warnings.push(warning.into());
+        }
+        if is_open {
             let how = match node.tls {
                 None => "connections are neither encrypted nor authenticated",
                 Some(_) => "unencrypted and anonymous clients have full access",
             };
             warnings.push(format!("INSECURE: {} accepts any client; {how} (insecure = true)", node.listen));
         }
-        if let Some(listen) = node.http.listen.as_ref().filter(|_| node.insecure) {
+        if let Some(listen) = node.http.listen.as_ref().filter(|_| is_open) {
             warnings.push(format!("INSECURE: {listen} serves HTTP without authentication (http.listen)"));
         }
-        if let (Some(listen), true, None) =
-            (&node.resp.listen, node.insecure && node.resp.is_exposed(), &node.resp.password)
-        {
+        if let Some(listen) = node.resp.listen.as_ref().filter(|_| is_open && node.resp.is_exposed()) {
             warnings.push(format!("INSECURE: {listen} serves Redis clients without a password (resp.password)"));
         }
-        if redis_port.plaintext && node.resp.is_exposed() {
+        if redis_port.plaintext && node.resp.is_exposed() && !node.insecure {
             warnings.push("UNENCRYPTED: Redis clients may send passwords and data without TLS (resp.plaintext)".into());
         }
         if node.is_locked() && node.resp.password.is_some() && !redis_port.plaintext {

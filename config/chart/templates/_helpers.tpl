@@ -65,6 +65,10 @@ containers:
       - {name: KV_SERVERS, value: "{{ $name }}:8000"}
       {{- if .Values.tls.enabled }}
       - {name: KV_TLS, value: /etc/kv/admin.pem}
+      {{- else if .Values.password.secretName }}
+      - name: KV_SECRET
+        valueFrom:
+          secretKeyRef: {name: {{ quote .Values.password.secretName }}, key: {{ quote .Values.password.key }}}
       {{- end }}
     envFrom:
       - secretRef: {name: {{ $backup.envSecretName | default (print $name "-backup-env") | quote }}}

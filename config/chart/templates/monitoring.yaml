@@ -24,6 +24,8 @@ spec:
         serverName: node.kv.internal
         ca:
           secret: {name: {{ $secret }}, key: ca.crt}
+      {{- end }}
+      {{- if or .Values.tls.enabled .Values.password.secretName }}
       basicAuth:
         username: {name: {{ $secret }}, key: username}
         password: {name: {{ $secret }}, key: password}

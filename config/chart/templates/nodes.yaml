@@ -1,7 +1,4 @@
 {{- $name := .Release.Name -}}
-{{- if and .Values.password.secretName (not .Values.tls.enabled) }}
-{{- fail "a password needs tls.enabled, because the native and HTTP ports would otherwise admit clients without it" }}
-{{- end -}}
 # Quorums of two out of three replicas tolerate one missing node.
 apiVersion: policy/v1
 kind: PodDisruptionBudget

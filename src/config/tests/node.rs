@@ -324,6 +324,9 @@ fn risky_settings_cause_warnings() {
             "UNSYNCED: a power loss can lose acknowledged writes of the last 1000 ms (storage.sync = \"interval\")",
         ]
     );
+    let protected = load(&format!("{NODE}insecure = true\nresp.password = \"secret\"\n"), CLUSTER).unwrap();
+    let message = "UNENCRYPTED: clients and nodes may send the password and data without TLS (insecure = true)";
+    assert_eq!(protected.warnings(), [message]);
     let never = load(&format!("{NODE}storage.sync = \"never\"\n"), CLUSTER).unwrap();
     let message = "UNSYNCED: a power loss can lose any acknowledged write (storage.sync = \"never\")";
     assert_eq!(never.warnings(), [message]);

@@ -139,7 +139,6 @@ fn mistaken_values_are_refused() {
         ("backup.mode=daily", "mode"),
         ("password=secret", "password"),
         ("monitoring.enabled=true,monitoring.rules=config/alerts.yaml", "--set-file"),
-        ("password.secretName=password,tls.enabled=false", "needs tls.enabled"),
     ] {
         assert_contains(&programs.render(values).unwrap_err(), &[error]);
     }
@@ -167,6 +166,16 @@ fn a_setting_reaches_the_node_with_its_dollar_signs() {
     let Some(document) = programs.stateful_set(&network, &format!("settings.resp.password={password}")) else { return };
     let pod = Set(&document).pod(&network, 0, 1);
     assert_contains(&pod.environment["KV_SET"], &[&format!("resp.password = \"{password}\"\n")]);
+}
+
+#[test]
+fn without_tls_the_backup_and_the_monitor_get_credentials() {
+    let Some(network) = Network::new() else { return };
+    let Some(programs) = Programs::find(&network) else { return };
+    let values = "tls.enabled=false,password.secretName=password,backup.mode=scheduled,monitoring.enabled=true";
+    let rendered = programs.run(&format!("helm template shop config/chart --set {values}")).unwrap();
+    assert_contains(&rendered, &["resp.password", "name: KV_SECRET", "basicAuth"]);
+    assert!(!rendered.contains("tlsConfig"));
 }
 
 #[test]
