@@ -60,6 +60,7 @@ mod one_paused;
 mod operations;
 mod overloaded;
 mod overslept;
+mod password;
 mod point_in_time;
 mod power_loss;
 mod previous_release;

@@ -150,7 +150,8 @@ async fn settings_change_what_a_node_reports() {
     }
     let settings = "[resp]\nadvertise = '[::1]:7000'\ncluster_mode = true\nmaster_names = ['shop']\npassword = 'pw'";
     files::replace(&nodes.cluster.config(1), "[resp]", settings);
-    nodes.run_all().await;
+    nodes.cluster.run(1);
+    nodes.until_healthy().await;
     let mut redis = nodes.connect(1).await;
     redis.expect("SENTINEL MASTERS", "-NOAUTH").await;
     redis.expect("AUTH pw; ROLE", "[master, 0, []]").await;

@@ -54,7 +54,11 @@ async fn settings_transactions_and_subscriptions_outlast_the_start() {
     subscriber.send(b"SUBSCRIBE news\r\nPING\r\n").await;
     let mut stranger = nodes.connect(1).await;
     stranger.send(b"AUTH wrong\r\nGET a\r\n").await;
-    nodes.run_all().await;
+    for id in [2, 3] {
+        files::replace(&nodes.cluster.config(id), "[resp]", "[resp]\npassword = 'secret'");
+        nodes.cluster.run(id);
+    }
+    nodes.until_healthy().await;
 
     writer.send(&encode("SET owner one")).await;
     writer.expect("GET owner", "one").await;

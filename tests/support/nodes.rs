@@ -163,6 +163,15 @@ impl Nodes {
         }
     }
 
+    /// Waits until the running nodes are connected. It uses the health check, which needs no password.
+    pub async fn until_healthy(&self) {
+        for id in self.cluster.running.keys() {
+            let http = self.http(*id);
+            until_listening(&http.0).await;
+            http.until_answers("/health/cluster", 200, "").await;
+        }
+    }
+
     pub async fn enable_merging(&self, bucket: &str) {
         self.set_bucket(bucket, "collections", "merge").await;
     }
