@@ -20,15 +20,15 @@ pub const PROOF_REQUIRED: &str = "access denied: the node has a password; start 
                                   of the user default as resp.password, and with release 0.1.8 or newer";
 
 /// Callers recognize this text, so it must not change.
-pub const WRONG_PROOF: &str =
-    "access denied: wrong password; set resp.password of the connecting node to the password of the user default";
+pub const WRONG_PROOF: &str = "access denied: wrong password; set resp.password of the connecting node to the \
+                               password of the user default, or of another ACL user. That user needs all permissions";
 
 /// Either field is enough.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Proof {
     /// The cluster of a member that asks to be admitted again, or of the store that the caller has quarantined.
     pub cluster: Option<ClusterId>,
-    /// The caller's `resp.password`.
+    /// The caller's `resp.password`. It must be that of an ACL user with all permissions, usually `default`.
     pub password: Option<Secret>,
 }
 

@@ -177,6 +177,19 @@ async fn a_node_joins_only_with_the_password() {
 }
 
 #[tokio::test]
+async fn the_password_of_a_restricted_user_admits_no_node() {
+    let mut nodes = Nodes::start(1).await;
+    let rules = "ACL SETUSER admin on >all ~* &* +@all; ACL SETUSER default >some resetkeys ~shop:*";
+    nodes.connect(1).await.expect(rules, "OK").await;
+    let id = nodes.cluster.prepare_joiner().unwrap();
+    let (_, output) = nodes.cluster.run_to_its_end(id, &["--set", "resp.password=some"]).await;
+    assert_contains(&output, &["wrong password", "needs all permissions"]);
+    configure_password(&nodes, id, "all");
+    nodes.cluster.run(id);
+    nodes.until_healthy().await;
+}
+
+#[tokio::test]
 async fn only_nodes_and_administrators_learn_the_cluster_id() {
     let nodes = Nodes::start(1).await;
     let id = cluster_id(&nodes);

@@ -14,12 +14,12 @@ use kv_core::access::acl::DEFAULT_USER;
 use kv_core::id::{NodeId, StoreId};
 use kv_listener::{Frontend, SEE_LOG, wrong_port};
 use kv_node::NodeHandle;
-use kv_node::clients::access::Caller;
+use kv_node::clients::access::{Caller, Guard};
 use kv_node::clients::admission::Permit;
 use kv_node::cluster::bootstrap::{Present, Reception};
 use kv_node::peers::inbound;
 use kv_node::stats::Counter;
-use kv_wire::access::Login;
+use kv_wire::access::{Login, Secret};
 use kv_wire::dial::send;
 use kv_wire::frame::{FrameReader, GREETING};
 use kv_wire::handshake::{Hello, Keeper, Refusal, Role, VERSION_OF_USERS, Welcome};
@@ -276,7 +276,7 @@ impl Handshake {
             return Ok(None);
         }
         match proof.password {
-            Some(password) if guard.accepts_default_password(&password) => Ok(Some(users_version)),
+            Some(password) if is_unrestricted_password(guard, &password) => Ok(Some(users_version)),
             Some(_) => {
                 caller.refuse(Some(DEFAULT_USER), Denied::WrongSecret);
                 Err(Rejection::Logged(WRONG_PROOF.into()))
@@ -383,6 +383,18 @@ async fn serve(
 async fn ask_for_proof(reader: &mut FrameReader<Stream>) -> Option<Proof> {
     send(reader.get_mut(), &Welcome::Refused(Refusal::Unproven { reason: PROOF_REQUIRED.into() })).await.ok()?;
     reader.read_one().await.ok()?
+}
+
+/// A node gets all data and users, so the password of a restricted user must not admit one. Other users than the
+/// default one count, because that one may be restricted or off.
+fn is_unrestricted_password(guard: &Guard, password: &Secret) -> bool {
+    let users = guard.current_users();
+    if users.default_user().permissions.allows_everything() && guard.accepts_default_password(password) {
+        return true;
+    }
+    let digest = password.digest();
+    let mut unrestricted = users.acl_users().values().filter(|user| user.is_on && user.permissions.allows_everything());
+    unrestricted.any(|user| user.passwords.listed().contains(&digest))
 }
 
 fn denial_reason(denied: &Denied) -> String {
