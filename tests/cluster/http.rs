@@ -271,6 +271,10 @@ async fn an_anonymous_request_must_name_a_host_that_a_page_cannot_rebind() {
         let response = ask(&as_user(login)).await;
         assert!([401, 403].contains(&response.status), "{login}: {response:?}");
     }
+    for rule in ["-flushall", "+@all"] {
+        redis.expect(&format!("ACL SETUSER default {rule}"), "OK").await;
+        assert!(ask(&as_user("default:guess")).await.text().contains("DNS rebinding"), "{rule}");
+    }
     redis.expect("ACL SETUSER web on >secret ~* &* +@all", "OK").await;
     check(&ask(&as_user("web:secret").replace(key, "/buckets/default/keys/k")).await, 404, "not found\n");
 }

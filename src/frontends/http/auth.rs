@@ -14,8 +14,9 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures_util::future::{Either, LocalBoxFuture};
 use kv_core::access::Need;
+use kv_core::access::acl::DEFAULT_USER;
 use kv_node::NodeHandle;
-use kv_node::clients::access::Caller;
+use kv_node::clients::access::{Caller, Guard};
 use kv_wire::access::Login;
 
 use super::backend::{Backend, ConnectionPermit};
@@ -28,7 +29,7 @@ struct State {
     caller: Caller,
     /// The `Authorization` header that authenticated `caller`.
     header: Option<HeaderValue>,
-    /// Whether the node has ignored the credentials in `header`, because it was open.
+    /// Whether the node has ignored the credentials in `header`, because the default user had no password.
     is_ignored: bool,
     permit: ConnectionPermit,
 }
@@ -64,28 +65,34 @@ impl Authenticated {
 fn cached_caller(request: &HttpRequest) -> Option<Caller> {
     let state = request.conn_data::<ConnectionAuth>()?.0.borrow();
     let is_current = !state.caller.is_stranger() && state.header.as_ref() == request.headers().get(AUTHORIZATION);
-    if state.is_ignored && !is_open(request) {
+    if state.is_ignored && !backend(request)?.is_default_open() {
         return None;
     }
     is_current.then(|| state.caller.clone())
 }
 
-fn is_open(request: &HttpRequest) -> bool {
-    request.app_data::<web::Data<Backend>>().is_some_and(|backend| backend.is_open())
+fn backend(request: &HttpRequest) -> Option<&Backend> {
+    request.app_data::<web::Data<Backend>>().map(web::Data::get_ref)
+}
+
+/// Whether a login without TLS counts as anonymous while the default user has no password. A proxy may forward its own
+/// credentials, and a web page must not pass the `host` guard with a password that it has made up.
+fn proves_nothing(login: &Login, guard: &Guard) -> bool {
+    let is_default_rule = login.user == DEFAULT_USER && guard.current_users().acl_users().contains_key(DEFAULT_USER);
+    is_default_rule || !guard.knows(&login.user)
 }
 
 async fn log_in(request: HttpRequest) -> HttpResult<Authenticated> {
-    let (Some(auth), Some(backend)) = (request.conn_data::<ConnectionAuth>(), request.app_data::<web::Data<Backend>>())
-    else {
+    let (Some(auth), Some(backend)) = (request.conn_data::<ConnectionAuth>(), backend(&request)) else {
         return Err(HttpError::stopping());
     };
     let caller = auth.0.borrow().caller.clone();
     caller.is_heard()?;
     let node = backend.with_node(NodeHandle::clone)?;
     let header = request.headers().get(AUTHORIZATION);
-    // A proxy in front of an open node without TLS may forward its own credentials.
     let mut login = header.and_then(basic);
-    let ignored = login.take_if(|login| !caller.is_encrypted() && backend.is_open() && !node.guard.knows(&login.user));
+    let ignored = login
+        .take_if(|login| !caller.is_encrypted() && backend.is_default_open() && proves_nothing(login, &node.guard));
     if let Some(login) = &login {
         node.verify_password(&caller, login).await?;
     }
@@ -108,7 +115,8 @@ pub async fn authenticate_if_required(request: &HttpRequest, backend: &Backend) 
 pub fn close_unauthenticated<B>(response: &mut ServiceResponse<B>) {
     let is_anonymous =
         response.request().conn_data::<ConnectionAuth>().is_none_or(|auth| auth.0.borrow().caller.is_stranger());
-    if (is_anonymous || response.status() == StatusCode::UNAUTHORIZED) && !is_open(response.request()) {
+    let is_unauthenticated = is_anonymous || response.status() == StatusCode::UNAUTHORIZED;
+    if is_unauthenticated && !backend(response.request()).is_some_and(Backend::is_open) {
         response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
     }
 }

@@ -61,6 +61,12 @@ impl Backend {
         self.frontend.guard.is_open()
     }
 
+    /// Whether the default user needs no password. Its rules may still restrict it.
+    pub fn is_default_open(&self) -> bool {
+        let guard = &self.frontend.guard;
+        guard.is_default_open(&guard.current_users())
+    }
+
     /// Why clients would reject the node's certificates.
     pub(super) fn certificate_problems(&self) -> Vec<String> {
         self.frontend.certificate_problems.load().to_vec()
