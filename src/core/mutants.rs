@@ -331,6 +331,9 @@ pub enum Mutant {
     /// A flush does not wait for the keys that are being moved to another database.
     #[cfg(feature = "mutants")]
     FlushLockedSource,
+    /// The short path to a leader does not check a command's permissions.
+    #[cfg(feature = "mutants")]
+    ForwardUnauthorized,
     /// A step that fails leaves its changes in the decoded pages that the steps of a batch share.
     #[cfg(feature = "mutants")]
     KeepChangesOfFailedStep,

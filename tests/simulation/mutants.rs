@@ -72,6 +72,8 @@ const DATABASES: &[Mutant] = &[Mutant::TrustUnusedDatabase, Mutant::LimitEachDat
 
 const MOVES: &[Mutant] = &[Mutant::MoveUnlockedSource, Mutant::CancelWithoutReceipt, Mutant::FlushLockedSource];
 
+const TENANTS: &[Mutant] = &[Mutant::ForwardUnauthorized];
+
 const LARGE_VALUES: &[Mutant] = &[Mutant::DropVisibleExtent, Mutant::ApplyDeltaToAnyBase, Mutant::KeepSimilarChunk];
 
 const INDEXES: &[Mutant] =
@@ -84,9 +86,21 @@ const ARCHIVE: &[Mutant] = &[Mutant::HideArchiveGap, Mutant::ArchiveUncommittedB
 const RESHARDING: &[Mutant] = &[Mutant::SkipReshardTail, Mutant::RetryInChild, Mutant::SwapWithoutCheck];
 
 fn is_explored(mutant: &Mutant) -> bool {
-    [EXPLORED, LASTING, CLUSTER_CLIENTS, DATABASES, MOVES, LARGE_VALUES, INDEXES, SHARED_PAGES, ARCHIVE, RESHARDING]
-        .concat()
-        .contains(mutant)
+    [
+        EXPLORED,
+        LASTING,
+        CLUSTER_CLIENTS,
+        DATABASES,
+        MOVES,
+        TENANTS,
+        LARGE_VALUES,
+        INDEXES,
+        SHARED_PAGES,
+        ARCHIVE,
+        RESHARDING,
+    ]
+    .concat()
+    .contains(mutant)
 }
 
 /// Each mutant, and seeds that have exposed it. A search tries them first, so an outdated seed costs only time.
@@ -201,6 +215,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::MoveUnlockedSource, &[0]),
     (Mutant::CancelWithoutReceipt, &[0]),
     (Mutant::FlushLockedSource, &[0]),
+    (Mutant::ForwardUnauthorized, &[0]),
     (Mutant::KeepChangesOfFailedStep, &[0]),
     (Mutant::SkipDirectWrite, &[0]),
     (Mutant::HideArchiveGap, &[1]),
@@ -218,6 +233,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
     match mutant {
         _ if CLUSTER_CLIENTS.contains(&mutant) => Plan::explore(40 * seed + 36),
         _ if DATABASES.contains(&mutant) || MOVES.contains(&mutant) => Plan::explore(40 * seed + 10_032),
+        _ if TENANTS.contains(&mutant) => Plan::explore(40 * seed + 10_022),
         _ if INDEXES.contains(&mutant) => Plan::explore(20 * seed + 10_004),
         Mutant::KeepChangesOfFailedStep => Plan::explore(20 * seed + 10_000),
         Mutant::SkipDirectWrite => Plan::explore(40 * seed + 10_013),
@@ -654,6 +670,11 @@ fn exploration_catches_the_mutants_of_databases() {
 #[test]
 fn exploration_catches_the_mutants_of_moves() {
     check_all(|mutant| MOVES.contains(mutant));
+}
+
+#[test]
+fn exploration_catches_the_mutants_of_tenants() {
+    check_all(|mutant| TENANTS.contains(mutant));
 }
 
 #[test]

@@ -51,9 +51,9 @@
 //! large values catch DropVisibleExtent, ApplyDeltaToAnyBase and KeepSimilarChunk, and its searches
 //! KeepStaleIndexEntry, KeepDeletedCode and DropMovedVector. Its planted panics catch CommitAfterPanic, and its
 //! databases TrustUnusedDatabase and LimitEachDatabase. Its moves catch MoveUnlockedSource, CancelWithoutReceipt and
-//! FlushLockedSource. Its shared pages catch KeepChangesOfFailedStep and SkipDirectWrite, and its archive
-//! HideArchiveGap and ArchiveUncommittedBatch. During a resharding, strict serializability catches SkipReshardTail,
-//! RetryInChild and SwapWithoutCheck.
+//! FlushLockedSource, and its tenants ForwardUnauthorized. Its shared pages catch KeepChangesOfFailedStep and
+//! SkipDirectWrite, and its archive HideArchiveGap and ArchiveUncommittedBatch. During a resharding, strict
+//! serializability catches SkipReshardTail, RetryInChild and SwapWithoutCheck.
 //!
 //! Four more mutants affect only the coordination service and are caught by `tests/simulation/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.

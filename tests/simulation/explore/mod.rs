@@ -8,9 +8,9 @@
 //!    become healthy, and return every other acknowledged value.
 //! 4. One run in three ends with [`lasting`] faults, under which a healthy majority must serve its clients.
 //!
-//! One run in 40 has [`cluster_clients`] in place of the other Redis workloads, and another has [`databases`] and
-//! [`moves`] between them. One in ten adds [`large_values`], another [`indexes`] and [`panics`], and a third
-//! [`shared_pages`]. A quarter of those kill a single node that does not fsync. Two runs in seven also have an
+//! One run in 40 has [`cluster_clients`] in place of the other Redis workloads, another has [`databases`] and [`moves`]
+//! between them, and a third [`tenants`]. One in ten adds [`large_values`], another [`indexes`] and [`panics`], and a
+//! third [`shared_pages`]. A quarter of those kill a single node that does not fsync. Two runs in seven also have an
 //! [`archive`], and three in eleven a [`resharding`].
 //!
 //! [`search`] runs fresh seeds in parallel. Any change to the nodes or the plans changes what a seed does in detail.
@@ -30,6 +30,7 @@ pub mod recovery;
 pub mod resharding;
 mod search;
 pub mod shared_pages;
+mod tenants;
 mod vectors;
 
 use std::collections::BTreeMap;

@@ -14,7 +14,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::durability::MERGING_DATABASE;
-use super::{Exploration, SnapshotUse, cluster_clients, databases, indexes, large_values, shared_pages};
+use super::{Exploration, SnapshotUse, cluster_clients, databases, indexes, large_values, shared_pages, tenants};
 use crate::collection_workload::keys::{AWAITED, MOVED, STORED, TRANSIENT};
 use crate::nemesis::{Bursts, Kind, LeaderFault, NetworkFault};
 use crate::operator::Deed;
@@ -113,6 +113,9 @@ impl Plan {
         if seed % 40 == 32 && seed >= RECORDED_SEEDS {
             return plan.with_databases(rng);
         }
+        if seed % 40 == 22 && seed >= RECORDED_SEEDS {
+            return plan.with_tenants(rng);
+        }
         if seed % 40 == 13 && seed >= RECORDED_SEEDS {
             return plan.with_single_node_without_fsync(rng).with_shared_pages(false);
         }
@@ -196,6 +199,20 @@ impl Plan {
         let nodes = self.node_count();
         let duration = self.habits.duration;
         self.script = Some(Rc::new(move |_| Box::pin(databases::run(nodes, duration))));
+        self
+    }
+
+    fn with_tenants(mut self, rng: &mut StdRng) -> Plan {
+        self.use_small_cluster(rng);
+        let bucket = BucketSettings { transactions: true, ..BucketSettings::default() };
+        self.exploration
+            .as_mut()
+            .expect("the plan explores")
+            .buckets
+            .insert(format!("db{}", tenants::DATABASE), bucket);
+        let nodes = self.node_count();
+        let duration = self.habits.duration;
+        self.script = Some(Rc::new(move |_| Box::pin(tenants::run(nodes, duration))));
         self
     }
 

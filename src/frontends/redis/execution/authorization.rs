@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use kv_core::access::{Denied, Grant, Grants, Need, Privileges, Right};
+use kv_core::mutant;
 use kv_core::request::Setting;
 use kv_resp::{PeekedCommand, peek_command};
 
@@ -65,7 +66,7 @@ impl<'a> Authorizer<'a> {
     /// For a command that is still in the input. Its words are copied only if its key alone does not allow it.
     #[inline]
     pub fn allows_encoded(&self, command: &'static Command, peeked: PeekedCommand, encoded: &[u8]) -> bool {
-        if matches!(self.privileges, Privileges::All) {
+        if matches!(self.privileges, Privileges::All) || mutant!(ForwardUnauthorized) {
             return true;
         }
         let is_allowed = || {
