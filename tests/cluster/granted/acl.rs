@@ -27,7 +27,12 @@ async fn rules_cannot_be_avoided_on_another_port() {
     let client = locked.client("app").await;
     client.capabilities().await.unwrap();
 
-    for (rules, status) in [("-flushall", 403), ("+@all off", 401), ("on nopass", 401)] {
+    for (rules, status) in [("-flushall", 404), ("-get", 403), ("(+@read ~a[0-9] db=1)", 403), ("(+@read ~a1)", 404)] {
+        admin.expect(&format!("ACL SETUSER app {rules}"), "OK").await;
+        assert_eq!(locked.http("app", "GET", "/buckets/default/keys/a1").await.status, status, "{rules}");
+    }
+
+    for (rules, status) in [("+@all off", 401), ("on nopass", 401)] {
         admin.expect(&format!("ACL SETUSER app {rules}"), "OK").await;
         assert_eq!(locked.http("app", "GET", "/buckets/default/keys/a1").await.status, status, "{rules}");
         assert!(locked.native("app").await.is_err(), "{rules}");

@@ -74,8 +74,8 @@ async fn an_acl_file_is_loaded_whole_and_saved() {
     let saved = fs::read_to_string(&file).unwrap();
     assert_contains(&saved, &["user app on nopass sanitize-payload ~a* resetchannels -@all +get\n", "user default on"]);
 
-    fs::write(&file, "user one on\nuser two on ~exact\n").unwrap();
-    redis.expect("ACL LOAD", "-ERR users.acl:2: user two: rule '~exact'").await;
+    fs::write(&file, "user one on\nuser two on +nothing\n").unwrap();
+    redis.expect("ACL LOAD", "-ERR users.acl:2: user two: rule '+nothing'").await;
     redis.expect("ACL USERS", "[app, default]").await;
 
     let mut app = Redis::connect(&server.address).await;
