@@ -135,8 +135,8 @@ impl ClusterConnection {
             ring = first => ring.map_err(|_| StartError::NoRing)?,
             ending = ending(ended.clone()) => return Err(ending.into()),
         };
-        // While this node was down, a user may have been removed, or a cluster that other machines can reach without TLS
-        // may have got its first password.
+        // While this node was down, a user may have been removed, or a cluster that other machines can reach without
+        // TLS may have got its first password.
         if (config.node.insecure || !guard.users.load().by_name.is_empty())
             && timeout(USERS_TIMEOUT, presence.clone().wait_for(Option::is_some)).await.is_err()
         {
