@@ -106,7 +106,8 @@ async fn denials_are_logged_and_passwords_are_not() {
 
     let acl_log = admin.last_reply("ACL LOG").await;
     assert_contains(&acl_log, &["toplevel, object, b1", "multi, object, b2", "lua, object, b3", "reason, auth"]);
-    assert_contains(&server.log(), &["'b1' key", "'b2' key", "'b3' key"]);
+    assert_eq!(server.log().matches("User app has no permissions to access a key").count(), 3);
+    assert!(!server.log().contains("'b"), "the log names a key");
     let mut seen = [acl_log, server.log(), admin.last_reply("SLOWLOG GET 100").await].concat();
     admin.expect("ECHO finished", "finished").await;
     while !seen.contains("finished") {
@@ -203,8 +204,9 @@ async fn imports_and_backups_keep_the_rules() {
     let mut server = Server::new();
     let mut target = server.start("--databases 1 --requirepass pw").await;
     let import = format!("import redis://{} --users", source.address);
-    redis.expect("SET a 1; ACL SETUSER app on >secret %R~a* +@read -strlen; ACL SETUSER odd ~a?", "OK").await;
-    assert_contains(&server.admin(&import).unwrap_err(), &["user odd: rule '~a?'"]);
+    let create = "ACL SETUSER app on >secret %R~a* +@read -strlen (+incr ~b?)";
+    redis.expect(&format!("SET a 1; {create}; ACL SETUSER odd ~{}", "a".repeat(5000)), "OK").await;
+    assert_contains(&server.admin(&import).unwrap_err(), &["user odd: rule '~aaa", "4096 bytes"]);
     target.expect("AUTH pw; ACL USERS", "[default]").await;
     redis.expect("ACL DELUSER odd", "1").await;
     server.admin(&import).unwrap();
@@ -220,5 +222,6 @@ async fn imports_and_backups_keep_the_rules() {
         app.expect("GET a", "-NOAUTH").await;
         app.expect("AUTH app secret; GET a", "1").await;
         app.expect("STRLEN a", "-NOPERM").await;
+        app.expect("INCR b1", "1").await;
     }
 }
