@@ -20,7 +20,7 @@ const METADATA: &str = "exists hexists hlen hstrlen llen memory|usage object|enc
 /// The updates that Redis allows without the permission to read. Any other needs both permissions.
 const WRITE_ONLY: &str = "append delex expire expireat geoadd hdel hexpire hexpireat hmset hpersist hpexpire \
     hpexpireat hset hsetex hsetnx linsert lpush lpushx lrem lset ltrim msetex msetnx persist pexpire pexpireat pfadd \
-    restore restore-asking rpush rpushx sadd setnx setrange srem xack xackdel xadd xautoclaim xclaim xdel xdelex \
+    restore restore-asking rpush rpushx sadd setnx setrange srem xack xackdel xadd xdel xdelex \
     xgroup|create xgroup|createconsumer xgroup|delconsumer xgroup|destroy xgroup|setid xnack xsetid xtrim zadd zrem \
     xcfgset xidmprecord zremrangebylex zremrangebyrank zremrangebyscore";
 
@@ -218,6 +218,8 @@ fn key_access(call: &Call) -> (KeyAccess, KeyAccess) {
     };
     let access = match call.command.name {
         "set" if !has_option(3, "get") => KeyAccess::WRITE,
+        // Without this option the reply contains entries, so unlike Redis, KV also requires read access.
+        "xclaim" | "xautoclaim" if has_option(5, "justid") => KeyAccess::WRITE,
         "bitfield" if !has_option(2, "set") && !has_option(2, "incrby") => KeyAccess::READ,
         _ => return facts(call.command).key_access,
     };
