@@ -1,6 +1,5 @@
 //! Real `redis-server` processes.
 
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::{fs, io};
 
@@ -46,10 +45,8 @@ impl RedisServer {
         RedisServer::run(&named_by(variable)?).await
     }
 
-    /// Likewise, with an empty ACL file.
-    pub async fn start_with_acl_file(variable: &str, file: &Path) -> Option<RedisServer> {
-        fs::write(file, "").unwrap();
-        RedisServer::run_in(TempDir::new().unwrap(), &named_by(variable)?, &["--aclfile", file.to_str().unwrap()]).await
+    pub async fn start_with_options(variable: &str, options: &[&str]) -> Option<RedisServer> {
+        RedisServer::run_in(TempDir::new().unwrap(), &named_by(variable)?, options).await
     }
 
     /// Likewise for a server that needs over a minute to load its data.

@@ -43,7 +43,9 @@ async fn denied_probes(address: &str, user: &str) -> Vec<&'static str> {
 async fn accepts_the_names_and_the_file_of(variable: &str) {
     let mut server = Server::new();
     let saved = server.path("saved.acl");
-    let Some(source) = RedisServer::start_with_acl_file(variable, &saved).await else { return };
+    fs::write(&saved, "").unwrap();
+    let options = ["--aclfile", saved.to_str().unwrap()];
+    let Some(source) = RedisServer::start_with_options(variable, &options).await else { return };
     let mut redis = Redis::connect(&source.address).await;
     for (index, rules) in USERS.iter().enumerate() {
         redis.expect(&format!("ACL SETUSER user{index} on >secret {rules}"), "OK").await;
