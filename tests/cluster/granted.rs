@@ -6,6 +6,7 @@
 mod acl;
 mod extensions;
 mod passwords;
+mod secrets;
 mod table;
 
 use std::collections::BTreeSet;

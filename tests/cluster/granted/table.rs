@@ -32,7 +32,7 @@ use serde::de::DeserializeOwned;
 use super::{Locked, grants};
 
 #[derive(Clone, Copy, Debug)]
-enum Takes {
+pub enum Takes {
     Nothing,
     All(&'static [Right]),
     Any(&'static [Right]),
@@ -49,7 +49,7 @@ const ANY: Takes = Takes::Any(&Right::ALL);
 
 impl Takes {
     /// `has` is `None` for an unauthenticated client.
-    fn is_met(self, has: Option<&[Right]>) -> bool {
+    pub fn is_met(self, has: Option<&[Right]>) -> bool {
         match (self, has) {
             (Takes::Nothing, _) => true,
             (_, None) => false,
@@ -200,7 +200,7 @@ const HTTP: [(Takes, &str); 9] = [
 ];
 
 /// Requests that would change the cluster are built to fail for a reason other than authorization.
-fn native() -> Vec<(Takes, ToNode)> {
+pub fn native(key: &Key) -> Vec<(Takes, ToNode)> {
     let (id, timeout_ms) = (0, 30_000);
     let call =
         |operation| ToNode::Call { id, epoch: None, request: Request { operation, options: Options::default() } };
@@ -208,10 +208,13 @@ fn native() -> Vec<(Takes, ToNode)> {
     let tree = |request| ToNode::Tree { id, timeout_ms, request };
     let change = |request| tree(TreeRequest::Change(request));
     let access = |request| ToNode::Access { id, timeout_ms, request };
-    let (key, path, none) = (|| Key::bare("k"), || "/no/such".to_string(), Bytes::new);
+    let bucket = key.bucket.clone();
+    let key = || key.clone();
+    let path = || "/no/such".to_string();
+    let none = Bytes::new;
     let edit =
         Edit { condition: Condition::Present, change: Change::Delete, fetch: false, on_siblings: OnSiblings::Newest };
-    let request = ListRequest { bucket: "default".into(), prefix: none(), cursor: None, keys_max: 1, values: true };
+    let request = ListRequest { bucket, prefix: none(), cursor: None, keys_max: 100, values: true };
     vec![
         (LOGIN, ToNode::Ping(0)),
         (LOGIN, show(Inspect::Ring)),
@@ -267,7 +270,7 @@ fn native() -> Vec<(Takes, ToNode)> {
     ]
 }
 
-fn extensions() -> [(Takes, ClientRequest); 19] {
+pub fn extensions(bucket: &'static str) -> [(Takes, ClientRequest); 19] {
     [
         (LOGIN, ClientRequest::Capabilities),
         (LOGIN, ClientRequest::Impaired),
@@ -282,7 +285,7 @@ fn extensions() -> [(Takes, ClientRequest); 19] {
         (PROGRESS, ClientRequest::Losses),
         (ADMIN, ClientRequest::AcceptLoss(Default::default())),
         (WATCH, ClientRequest::IndexReports),
-        (PROGRESS, ClientRequest::Indexes("b".into())),
+        (PROGRESS, ClientRequest::Indexes(bucket.into())),
         (ADMIN, ClientRequest::ChangeIndex("b".into(), IndexChange::Drop("i".into()).into())),
         (WATCH, ClientRequest::Workload),
         (ADMIN, ClientRequest::Backup(BackupCommand::Roots { snapshot: 0 })),
@@ -300,7 +303,7 @@ fn rows(table: &[(Takes, &'static str)]) -> Vec<(Takes, String)> {
     table.iter().flat_map(|(takes, all)| all.split(';').map(|one| (*takes, one.trim().into()))).collect()
 }
 
-fn http() -> Vec<(Takes, String)> {
+pub fn http() -> Vec<(Takes, String)> {
     let typed = rows(&HTTP).into_iter().filter(|(_, request)| request.contains(" /buckets"));
     typed.map(|(takes, request)| (takes, request.replace(" /", " /types/{type}/"))).chain(rows(&HTTP)).collect()
 }
@@ -316,8 +319,8 @@ fn variants<T: DeserializeOwned>(before: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn every_operation_is_in_the_tables() {
-    let listed: String = native().iter().map(|(_, message)| format!("\n{message:?}")).collect();
-    let listed = format!("{listed} {:?}", extensions());
+    let listed: String = native(&Key::bare("k")).iter().map(|(_, message)| format!("\n{message:?}")).collect();
+    let listed = format!("{listed} {:?}", extensions("b"));
     let asked = |kind| format!("\n{kind} {{ id: 0, timeout_ms: 30000, request: ");
     let all = [
         variants::<ToNode>("\n"),
@@ -416,8 +419,8 @@ async fn try_all(locked: &Locked, user: &str, has: Option<&[Right]>) {
     match locked.native(user).await {
         Err(error) => judge(LOGIN, "a greeting", error.to_string(), true),
         Ok(mut connection) => {
-            let mut messages = native();
-            for (takes, request) in extensions() {
+            let mut messages = native(&Key::bare("k"));
+            for (takes, request) in extensions("b") {
                 let answer = format!("{:?}", connection.request([request.encode()]).await);
                 judge(takes, &format!("{request:?}"), answer.clone(), answer.contains("access denied"));
                 let released = request.to_released().map(Inspect::Backup);
