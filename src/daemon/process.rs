@@ -53,12 +53,17 @@ pub fn run(config: Config) -> Result<(), RunError> {
 
 /// Like [`run`], with every configuration key.
 pub fn run_with(settings: Settings) -> Result<(), RunError> {
+    run_and_notify(settings, &mut |_| ())
+}
+
+/// Like [`run_with`]. Calls `started` each time that the node has become ready.
+pub fn run_and_notify(settings: Settings, started: &mut dyn FnMut(&Server)) -> Result<(), RunError> {
     // The usual 1024 descriptors allow only a few hundred clients.
     let allowed = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: allowed.maximum, ..allowed }) {
         log::debug!("cannot raise the limit on open files: {error}");
     }
-    run_with_restarts(settings, None, &mut |_| (), &mut || Box::pin(signals::told_to_stop()))
+    run_with_restarts(settings, None, started, &mut || Box::pin(signals::told_to_stop()))
 }
 
 /// Blocks while the node runs. Calls `started` when it is ready, and stops when the future from `stop` resolves. Both

@@ -75,10 +75,13 @@ fn main() -> ExitCode {
             return offline::run(config, || run(config, yes));
         }
     }
-    if let Err(error) = password.set_generated(&mut settings) {
-        eprintln!("{error}");
-        return ExitCode::from(EXIT_MISUSE);
-    }
+    let replaces = match password.set_generated(&mut settings) {
+        Ok(replaces) => replaces,
+        Err(error) => {
+            eprintln!("{error}");
+            return ExitCode::from(EXIT_MISUSE);
+        }
+    };
     let config = settings.config();
     logging::start(config.node.id, log_format, "");
     log::info!("kv-server {}: {}", env!("CARGO_PKG_VERSION"), config.summary());
@@ -91,7 +94,10 @@ fn main() -> ExitCode {
         log::warn!("{warning}");
     }
     let data_dir = settings.config().node.data_dir.clone();
-    match kv_daemon::process::run_with(settings) {
+    let mut enforce_password = |server: &kv_daemon::server::Server| {
+        kv_node::runtime::tasks::spawn(password::enforce(server.node.handle.clone(), replaces));
+    };
+    match kv_daemon::process::run_and_notify(settings, &mut enforce_password) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             log::error!("{}", rescue::explain(&error, &data_dir));

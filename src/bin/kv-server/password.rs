@@ -4,14 +4,22 @@ use std::env;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use kv_config::{Loader, Settings};
+use kv_core::access::Users;
+use kv_core::access::acl::{AclUser, DEFAULT_USER, Passwords};
+use kv_node::NodeHandle;
+use kv_node::runtime::env::now;
 use kv_wire::access::Secret;
 use tempfile::NamedTempFile;
+use tokio::time::sleep;
 
 /// It has no flag, because every user can see a process's arguments.
 const KV_PASSWORD: &str = "KV_PASSWORD";
+const ATTEMPT_TIME: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 #[derive(Args, Debug)]
 pub struct PasswordFlags {
@@ -50,12 +58,13 @@ impl PasswordFlags {
     }
 
     /// Applies `--generate-password`. It may write a file, so only a node that is about to run calls this.
-    pub fn set_generated(&self, settings: &mut Settings) -> Result<(), PasswordError> {
-        let Some(path) = &self.generate_password else { return Ok(()) };
+    pub fn set_generated(&self, settings: &mut Settings) -> Result<Replaces, PasswordError> {
+        let Some(path) = &self.generate_password else { return Ok(Replaces::Nothing) };
         if settings.config().node.resp.password.is_some() {
-            return Ok(());
+            return Ok(Replaces::AnyPassword);
         }
-        if !path.exists() {
+        let is_new = !path.exists();
+        if is_new {
             let password = Secret::draw().0;
             write(path, &password).map_err(|error| PasswordError::Unwritable(path.clone(), error))?;
             // This bypasses the log, whose filter could drop the only notice. If nobody reads it, the file remains.
@@ -67,8 +76,50 @@ impl PasswordFlags {
         }
         let password = read(path)?;
         settings.configure(|config| config.node.resp.password = Some(password));
-        Ok(())
+        // The old file must not bring back a password that `CONFIG SET` has revoked.
+        Ok(if is_new { Replaces::AnyPassword } else { Replaces::NoPassword })
     }
+}
+
+/// Which stored state of the default user the configured password replaces at a start. `--generate-password` promises a
+/// password, so it must not be defeated by an earlier `CONFIG SET requirepass`.
+#[derive(Clone, Copy)]
+pub enum Replaces {
+    Nothing,
+    NoPassword,
+    AnyPassword,
+}
+
+/// Returns the default user of a single node to the configured password, or else warns if that has no effect.
+pub async fn enforce(node: NodeHandle, replaces: Replaces) {
+    let Some(password) = node.config.node.resp.password.clone() else { return };
+    let stored = node.guard.current_users().default_user().passwords.clone();
+    if stored == Passwords::Configured || node.guard.accepts_default_password(&Secret(password)) {
+        return;
+    }
+    let is_replaced = match replaces {
+        Replaces::Nothing => false,
+        Replaces::NoPassword => stored == Passwords::Any,
+        Replaces::AnyPassword => true,
+    };
+    // One member's restart must not undo a change for all of them.
+    if !is_replaced || node.ring.load().ring.members().len() > 1 {
+        log::warn!(
+            "resp.password is not the password of the user default, because CONFIG SET requirepass or an ACL rule has \
+             changed that; `kv-cli user remove default` returns to the setting"
+        );
+        return;
+    }
+    let reset = |users: &mut Users| {
+        let user = AclUser { passwords: Passwords::Configured, ..users.default_user().clone() };
+        users.set_acl_user(DEFAULT_USER, user);
+        Ok(())
+    };
+    while let Err(failure) = node.change_acl_users(&reset, now() + ATTEMPT_TIME).await {
+        log::debug!("the configured password is not stored yet: {failure}");
+        sleep(RETRY_DELAY).await;
+    }
+    log::warn!("the configured password has replaced the one from CONFIG SET requirepass or an ACL rule");
 }
 
 /// An empty file is an error, because an empty `resp.password` would leave the node open.

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use kv_test_support::resp::Redis;
+use kv_test_support::wait::{until_listening, until_true};
 
 use super::network::{Container, Network};
 
@@ -69,5 +70,25 @@ async fn a_given_password_is_neither_kept_nor_printed() {
         let refusal = network.exec(&container(&network, &[variable]), &command(&network)).unwrap_err();
         assert!(refusal.starts_with("exit status: 2") && refusal.contains(reason), "{refusal}");
         assert!(!refusal.contains("given-4711"), "{refusal}");
+    }
+}
+
+#[tokio::test]
+async fn a_start_restores_a_password_that_a_command_has_removed_or_replaced() {
+    let Some(mut network) = Network::new() else { return };
+    // Each is the given password, and the one that a command sets afterwards.
+    for (given, later) in [("first", "\"\""), ("first", "changed"), ("second", "second")] {
+        let node = container(&network, &[("KV_PASSWORD", given)]);
+        network.start(&node, &command(&network));
+        let address = format!("{}:{}", node.ip, network.ports[2]);
+        until_listening(&address).await;
+        let mut redis = Redis::connect(&address).await;
+        until_true("the given password applies", async || redis.ask(&format!("AUTH {given}")).await == "OK").await;
+        until_true("the node serves", async || redis.ask("PING").await == "PONG").await;
+        let anonymous = async || Redis::connect(&address).await.ask("GET k").await;
+        until_true("it is required", async || anonymous().await.starts_with("-NOAUTH")).await;
+        redis.expect(&format!("CONFIG SET requirepass {later}"), "OK").await;
+        drop(redis);
+        network.stop("kv").await;
     }
 }
