@@ -225,3 +225,14 @@ async fn imports_and_backups_keep_the_rules() {
         app.expect("INCR b1", "1").await;
     }
 }
+
+#[tokio::test]
+async fn loading_an_acl_file_keeps_a_password_that_it_does_not_define() {
+    let mut server = Server::new();
+    fs::write(server.path("users.acl"), "user app on\n").unwrap();
+    let mut redis = server.start_with_file(&["aclfile users.acl"]).await;
+    redis.expect("CONFIG SET requirepass secret; ACL LOAD", "OK").await;
+    let mut other = Redis::connect(&server.address).await;
+    other.expect("GET a", "-NOAUTH").await;
+    other.expect("AUTH secret; GET a", "nil").await;
+}

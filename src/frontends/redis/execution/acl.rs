@@ -1,7 +1,7 @@
 //! The `ACL` commands that need the command table.
 
 use kv_core::access::Users;
-use kv_core::access::acl::{AclUser, check_user_name};
+use kv_core::access::acl::{AclUser, DEFAULT_USER, Passwords, check_user_name};
 use kv_resp::Reply;
 
 use crate::arguments::Arguments;
@@ -60,8 +60,14 @@ fn load(session: &Session) -> CommandResult<Task> {
         let definitions = definitions.map_err(|error| CommandError::other(format!("{error}. No user was changed")))?;
         let source = Some(client.node().config.node.id);
         let change = |users: &mut Users| {
-            for name in Vec::from_iter(users.acl_users().keys().cloned()) {
-                if !definitions.contains_key(&name) {
+            for (name, user) in users.acl_users().clone() {
+                if definitions.contains_key(&name) {
+                    continue;
+                }
+                // The password of `CONFIG SET requirepass` stays. Otherwise a revoked one, or none, would apply again.
+                if name == DEFAULT_USER && user.source.is_none() && matches!(user.passwords, Passwords::Listed(_)) {
+                    users.set_acl_user(&name, AclUser { passwords: user.passwords, ..AclUser::unrestricted() });
+                } else {
                     users.remove(&name);
                 }
             }
