@@ -165,20 +165,21 @@ impl DialPath<'_> {
     }
 }
 
-/// Before protocol version 10, the password of the default user is valid only on the Redis port, and the native port is
-/// open. A client that has the password must reach both kinds of node during a rolling upgrade.
+/// Before protocol version 10, a native port without TLS gives anonymous clients every permission, but refuses or limits
+/// the default user. A client that has its password must use both kinds of node during a rolling upgrade.
 async fn dial_with_fallback(path: DialPath<'_>, options: &ConnectOptions) -> Result<Connection, String> {
-    let error = match path.dial(options).await {
-        Ok(connection) => return Ok(connection),
-        Err(error) => error,
-    };
+    let result = path.dial(options).await;
     let is_default = options.login.as_ref().is_some_and(|login| login.user == DEFAULT_USER);
-    if !is_default || options.transport.has_tls() || error != Denied::WrongSecret.told() {
-        return Err(error);
+    let may_be_older = match &result {
+        Ok(connection) => connection.version < VERSION_10,
+        Err(error) => *error == Denied::WrongSecret.told(),
+    };
+    if !is_default || options.transport.has_tls() || !may_be_older {
+        return result;
     }
     match path.dial(&ConnectOptions { login: None, ..options.clone() }).await {
         Ok(connection) if connection.version < VERSION_10 => Ok(connection),
-        _ => Err(error),
+        _ => result,
     }
 }
 
