@@ -3,9 +3,12 @@
 //! Secrets are generated or read locally; only their hashes are sent to the cluster.
 
 use clap::{Args, Subcommand};
+use kv_admin::Tree;
+use kv_admin::acl::USERS;
 use kv_cli_runtime::{CliError, Exit, Name, note};
 use kv_client::ClientError;
-use kv_core::access::{Grant, Right, Scope, UserChange};
+use kv_core::access::acl::{AclUser, Parser, Passwords};
+use kv_core::access::{Grant, Right, Scope, UserChange, Users};
 use kv_wire::access::{Secret, UserReport, UsersReport};
 use serde_json::json;
 
@@ -129,9 +132,11 @@ impl User {
             User::List | User::Wait => {
                 let waits = matches!(self, User::Wait);
                 let report = client.users(waits).await.map_err(|error| advised(error, &cli))?;
+                let stored = if waits { None } else { Tree { client: &client, sync: true }.read(USERS).await? };
+                let users = stored.unwrap_or_default().value;
                 match (output.is_json(), waits) {
-                    (true, _) => output.json(&as_json(&report, None)),
-                    (false, false) => output.table(&table(&report.users)),
+                    (true, _) => output.json(&as_json(&report, &users, None)),
+                    (false, false) => output.table(&table(&report.users, &users)),
                     (false, true) => {}
                 }
                 let exit = report_unconfirmed(&report, &cli);
@@ -147,7 +152,7 @@ impl User {
         let mut report = client.change_user(name, change).await.map_err(|error| advised(error, &cli))?;
         report.users.retain(|user| user.name == *name);
         match &secret {
-            _ if output.is_json() => output.json(&as_json(&report, secret.as_ref())),
+            _ if output.is_json() => output.json(&as_json(&report, &Users::default(), secret.as_ref())),
             // Standard output has only the secret, so that it can be redirected.
             Some(secret) => {
                 output.line(&secret.0);
@@ -155,7 +160,7 @@ impl User {
                 note(format_args!("This is the secret for {name}. It cannot be shown again."));
             }
             None if report.users.is_empty() => output.line(format_args!("removed {name}")),
-            None => output.table(&table(&report.users)),
+            None => output.table(&table(&report.users, &Users::default())),
         }
         output.flush()?;
         match self {
@@ -185,8 +190,8 @@ fn advised(error: ClientError, cli: &str) -> CliError {
 fn report_unconfirmed(report: &UsersReport, cli: &str) -> Exit {
     if !report.is_locked {
         note(
-            "Authentication is not enforced: anonymous clients have full access until the user default has a password \
-             (resp.password), or the nodes set tls and remove insecure = true.",
+            "Authentication is not enforced: anonymous clients have full access until CONFIG SET requirepass or \
+             resp.password sets a password, or the nodes set tls and remove insecure = true.",
         );
     }
     if report.missing.is_empty() {
@@ -200,9 +205,14 @@ fn report_unconfirmed(report: &UsersReport, cli: &str) -> Exit {
     Exit::Unconfirmed
 }
 
-fn table(users: &[UserReport]) -> Table {
+/// `stored` has the ACL rules, which grants cannot express.
+fn table(users: &[UserReport], stored: &Users) -> Table {
     let mut table = Table::new(["USER", "SECRETS", "PERMISSIONS", "BUCKET", "PREFIX"]);
     for UserReport { name, secrets, grants } in users {
+        if let Some(user) = stored.acl_users().get(name) {
+            table.row([name.clone(), secrets.to_string(), format!("ACL rules: {}", rules_of(user))]);
+            continue;
+        }
         if grants.0.is_empty() {
             table.row([name.clone(), secrets.to_string(), "none".into()]);
         }
@@ -216,17 +226,35 @@ fn table(users: &[UserReport]) -> Table {
     table
 }
 
+/// As in `ACL LIST`, but without the hashes of its passwords.
+fn rules_of(user: &AclUser) -> String {
+    let parser = Parser {
+        hash: |password| Secret(password.into()).digest(),
+        is_known: |_| true,
+        starts_with_all_channels: false,
+        configured: Passwords::default(),
+    };
+    let line = parser.line("-", user);
+    let words = line.split(' ').skip(2).filter(|word| !word.starts_with('#') && !word.ends_with("sanitize-payload"));
+    Vec::from_iter(words).join(" ")
+}
+
 fn names(scope: &Scope) -> [Option<Name>; 2] {
     [&scope.bucket, &scope.prefix].map(|name| name.as_deref().map(Name::new))
 }
 
-fn as_json(report: &UsersReport, secret: Option<&Secret>) -> serde_json::Value {
+fn as_json(report: &UsersReport, stored: &Users, secret: Option<&Secret>) -> serde_json::Value {
     let grant = |grant: &Grant| {
         let [bucket, prefix] = names(&grant.scope).map(|name| name.as_ref().map(Name::as_json));
         json!({ "right": grant.right, "bucket": bucket, "prefix": prefix })
     };
     let users = report.users.iter().map(|UserReport { name, secrets, grants }| {
-        json!({ "name": name, "secrets": secrets, "grants": Vec::from_iter(grants.0.iter().map(grant)) })
+        let mut user =
+            json!({ "name": name, "secrets": secrets, "grants": Vec::from_iter(grants.0.iter().map(grant)) });
+        if let Some(with_rules) = stored.acl_users().get(name) {
+            user["rules"] = rules_of(with_rules).into();
+        }
+        user
     });
     let missing = report.missing.iter().map(|(node, why)| json!({ "node": node, "why": why }));
     let users = Vec::from_iter(users);
