@@ -14,6 +14,7 @@ use kv_test_support::inspection::{cluster, roles};
 use kv_test_support::native::{greet, hello};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::{Outcome, Release, run};
+use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::{until, until_listening, until_ok, until_true};
 use kv_wire::proof::lacks_password;
@@ -324,6 +325,11 @@ async fn an_upgrade_from_the_previous_release_keeps_members_and_clients_connecte
         nodes.cluster.run_program(id, &server);
     }
     nodes.until_healthy().await;
+    // The previous release accepts a stored default user on the native port, but without the permission `admin`.
+    let mut redis = log_in(&nodes, 1).await;
+    let store = format!("CONFIG SET requirepass {PASSWORD}");
+    until_true("the default user is stored", async || redis.ask(&store).await == "OK").await;
+    until_cli_succeeds(&nodes, "user list").await;
     for id in 1..=3 {
         nodes.cluster.stop(id).await;
         nodes.cluster.run(id);
@@ -338,4 +344,44 @@ async fn an_upgrade_from_the_previous_release_keeps_members_and_clients_connecte
     let old = nodes.cluster.add(1);
     nodes.cluster.run_program(old, &server);
     nodes.cluster.until_logged(old, "with release 0.1.8 or newer").await;
+}
+
+#[tokio::test]
+async fn a_restore_neither_changes_nor_omits_a_password() {
+    let source = Nodes::start(1).await;
+    let mut redis = source.connect(1).await;
+    redis.expect("SET key value; ACL SETUSER app on >secret db=0 ~k?y +get; CONFIG SET requirepass old", "OK").await;
+    let folder = tempfile::tempdir().unwrap();
+    let [closed, open] = ["closed", "open"].map(|name| folder.path().join(name).display().to_string());
+    assert_eq!(cli(&source, &format!("backup {closed}"), "old").0, 0);
+    redis.expect("ACL SETUSER default nopass", "OK").await;
+    assert_eq!(cli(&source, &format!("backup {open}"), "old").0, 0);
+
+    for backup in [&closed, &open] {
+        let target = start_with_password(1).await;
+        let (code, _, notes) = cli(&target, &format!("restore {backup}"), PASSWORD);
+        assert_eq!(code, 0, "{notes}");
+        assert_contains(&notes, &["the user default keeps its password"]);
+        assert!(asks_for_password(&target, 1).await);
+        until_reads(&target, 1, "value").await;
+        assert_contains(&cli(&target, "user list", PASSWORD).1, &["ACL rules: on ~k?y resetchannels db=0 -@all +get"]);
+    }
+
+    let target = Nodes::start(1).await;
+    let (code, _, error) = run(&mut target.cli(&["restore", &closed]));
+    assert_ne!(code, 0);
+    assert_contains(&error, &["has a password and this cluster has none"]);
+    target.connect(1).await.expect("GET key", "nil").await;
+}
+
+#[tokio::test]
+async fn an_import_of_users_keeps_the_password_that_it_needs() {
+    let Some(source) = RedisServer::start().await else { return };
+    let mut redis = Redis::connect(&source.address).await;
+    redis.expect("SET key value; ACL SETUSER app on; CONFIG SET requirepass old", "OK").await;
+    let target = start_with_password(1).await;
+    let (code, _, notes) = cli(&target, &format!("import redis://:old@{} --users", source.address), PASSWORD);
+    assert_eq!(code, 0, "{notes}");
+    log_in(&target, 1).await.expect("ACL USERS", "[app, default]").await;
+    until_reads(&target, 1, "value").await;
 }

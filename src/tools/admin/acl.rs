@@ -1,11 +1,11 @@
 //! Checks for tools that write users with ACL rules straight to the coordination service.
 
-use kv_cli_runtime::CliError;
+use kv_cli_runtime::{CliError, note};
 use kv_client::Client;
 pub use kv_coordination::registry::USERS;
 use kv_coordination::registry::users::RECORD_BYTES_MAX;
 use kv_core::access::Users;
-use kv_core::access::acl::{NEEDS_UPGRADE, SELECTORS_NEED_UPGRADE};
+use kv_core::access::acl::{AclUser, NEEDS_UPGRADE, Passwords, SELECTORS_NEED_UPGRADE};
 use kv_wire::capabilities::ACL_SELECTORS;
 
 /// A node lists `ACL SETUSER` only once every member can enforce rules. `needs_selectors` is from
@@ -27,4 +27,42 @@ pub fn check_size(users: &Users) -> Result<(), CliError> {
         return Ok(());
     }
     Err(CliError::Usage(format!("no user was changed: together they would exceed {RECORD_BYTES_MAX} bytes")))
+}
+
+/// What a restore or an import may write of another server's default user. That must neither remove the cluster's
+/// password, nor lock the program out before it has written the keys.
+pub async fn default_user_to_copy(
+    client: &Client,
+    user: &AclUser,
+    target: &Users,
+) -> Result<Option<AclUser>, CliError> {
+    let has_password = matches!(user.passwords, Passwords::Listed(_));
+    if requires_tls(client).await? {
+        let passwords = if has_password { &user.passwords } else { &target.default_user().passwords };
+        return Ok(Some(AclUser { passwords: passwords.clone(), ..user.clone() }));
+    }
+    // Without TLS, this program is usually the default user itself.
+    if (has_password || !user.is_on) && !client.users(false).await?.is_locked {
+        return Err(CliError::Usage(
+            "no user or key was written, because the source has a password and this cluster has none; set one with \
+             CONFIG SET requirepass, and repeat the command with KV_SECRET"
+                .into(),
+        ));
+    }
+    if !user.has_same_rules(target.default_user()) {
+        note("note: the user default keeps its password and rules, because the cluster does not require TLS");
+    }
+    Ok(None)
+}
+
+/// Asks the members until one answers.
+async fn requires_tls(client: &Client) -> Result<bool, CliError> {
+    let mut failure = CliError::unexpected_response();
+    for member in client.ring().ring.members() {
+        match client.doors(member.node).await {
+            Ok(report) => return Ok(report.is_locked),
+            Err(error) => failure = error.into(),
+        }
+    }
+    Err(failure)
 }

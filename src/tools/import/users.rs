@@ -1,7 +1,7 @@
 //! Copies the ACL users of a Redis server.
 
 use kv_admin::Tree;
-use kv_admin::acl::{USERS, check_size, check_support};
+use kv_admin::acl::{USERS, check_size, check_support, default_user_to_copy};
 use kv_cli_runtime::{CliError, note};
 use kv_client::Client;
 use kv_core::access::Users;
@@ -51,6 +51,12 @@ pub async fn store(client: &Client, lines: &[String], skip_existing: bool) -> Re
             problems.join("\n  ")
         )));
     }
+    let tree = Tree { client, sync: true };
+    if let Some(position) = imported.iter().position(|(name, _)| name == DEFAULT_USER) {
+        let (name, user) = imported.remove(position);
+        let target = tree.read::<Users>(USERS).await?.unwrap_or_default().value;
+        imported.extend(default_user_to_copy(client, &user, &target).await?.map(|user| (name, user)));
+    }
     if imported.is_empty() {
         return Ok(0);
     }
@@ -79,7 +85,7 @@ pub async fn store(client: &Client, lines: &[String], skip_existing: bool) -> Re
         }
         Ok(count)
     };
-    let count = Tree { client, sync: true }.update(USERS, change).await??;
+    let count = tree.update(USERS, change).await??;
     if !client.users(true).await.is_ok_and(|users| users.missing.is_empty()) {
         note("note: some nodes have not confirmed the users; `kv-cli user wait` waits for them");
     }

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use kv_admin::Tree;
-use kv_admin::acl::check_support;
+use kv_admin::acl::{check_support, default_user_to_copy};
 use kv_admin::tree::Record;
 use kv_cli_runtime::{CliError, Interrupt, note};
 use kv_coordination::registry::USERS;
+use kv_core::access::acl::DEFAULT_USER;
 use kv_core::access::{Denied, Users};
 use kv_core::id::ClusterId;
 
@@ -90,7 +91,14 @@ async fn restore_users(
     report: &mut Report,
 ) -> Result<Users, CliError> {
     let Record { value: current, version } = read_users(tree).await?;
-    let mut merged = current.clone().with_restored(backup, policy == Policy::Overwrite);
+    let mut backup = backup.clone();
+    if let Some(user) = backup.acl_users().get(DEFAULT_USER) {
+        match default_user_to_copy(tree.client, user, &current).await? {
+            Some(user) => backup.set_acl_user(DEFAULT_USER, user),
+            None => backup.remove(DEFAULT_USER),
+        }
+    }
+    let mut merged = current.clone().with_restored(&backup, policy == Policy::Overwrite);
     report.restored.users = differing(&merged, &current);
     if report.restored.users.is_empty() {
         history.value.complete_at(sources, &current, current.version);
