@@ -229,7 +229,8 @@ fn told<T, E: fmt::Display>(result: Result<T, E>) -> Result<(), String> {
 }
 
 fn http(method: &str, key: &str, condition: &str, value: u32) -> String {
-    let (value, head) = (value.to_string(), "Host: localhost\r\nConnection: close\r\nContent-Type: text/plain\r\n");
+    let value = value.to_string();
+    let head = "Host: localhost\r\nConnection: close\r\nContent-Type: text/plain\r\n";
     let length = value.len();
     format!("{method} /buckets/default/keys/{key} HTTP/1.1\r\n{head}{condition}Content-Length: {length}\r\n\r\n{value}")
 }

@@ -165,8 +165,8 @@ impl DialPath<'_> {
     }
 }
 
-/// Before protocol version 10, a native port without TLS gives anonymous clients every permission, but refuses or limits
-/// the default user. A client that has its password must use both kinds of node during a rolling upgrade.
+/// Before protocol version 10, a native port without TLS gives anonymous clients every permission, but refuses or
+/// limits the default user. A client that has its password must use both kinds of node during a rolling upgrade.
 async fn dial_with_fallback(path: DialPath<'_>, options: &ConnectOptions) -> Result<Connection, String> {
     let result = path.dial(options).await;
     let is_default = options.login.as_ref().is_some_and(|login| login.user == DEFAULT_USER);

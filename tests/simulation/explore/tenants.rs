@@ -1,7 +1,7 @@
 //! Users whose ACL rules allow one key of one database, and then lose it while their connections stay open.
 //!
 //! No node may serve a key or a database that the rules never allowed, or any read that was sent after the revocation
-//! was acknowledged. A lone `GET` takes the short path to the leader, and one in a pipeline with `PING` the general path.
+//! was acknowledged. A lone `GET` takes the short path to the leader, and one after a `PING` the general path.
 
 use std::cell::Cell;
 use std::time::Duration;

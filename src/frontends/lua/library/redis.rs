@@ -59,7 +59,8 @@ fn raise(lua: &Lua, message: &str) -> Result<i32> {
 /// Executes a command, pushes its reply and returns whether it succeeded.
 fn call(lua: &Lua) -> Result<bool> {
     let reply = send_command(lua, lua.reply_use())?;
-    let (succeeded, protocol) = (!matches!(reply, Reply::Error(_)), lua.run_state().borrow().protocol);
+    let succeeded = !matches!(reply, Reply::Error(_));
+    let protocol = lua.run_state().borrow().protocol;
     lua.set_top(0);
     push_reply(lua, reply, protocol)?;
     Ok(succeeded)
