@@ -101,15 +101,29 @@ async fn a_transaction_has_one_slot_and_other_commands_span_all() {
     assert_eq!(cli_json(&nodes, "status")["transactional_buckets"][0]["keys"], 3000);
     redis.expect("FLUSHDB; DBSIZE", "0").await;
 
+    // After the start, leaders move to their preferred nodes, and each handover invalidates the whole cache.
+    balanced(&nodes).await;
     let mut cache = nodes.connect(3).await;
-    cache.expect("HELLO 3; CLIENT TRACKING ON; MGET a b", "[nil, nil]").await;
+    cache.expect("HELLO 3; CLIENT TRACKING ON", "OK").await;
     waiter.pipeline(&["CONFIG SET notify-keyspace-events Ex", "SUBSCRIBE __keyevent@0__:expired"]).await;
     for name in ["a", "b"] {
+        cache.send(&encode("MGET a b")).await;
+        skip_invalidations_until(&mut cache, |reply| reply == "[nil, nil]").await;
         redis.expect(&format!("SET {name} 1 PX 1"), "OK").await;
         waiter.expect_next(&format!("[message, __keyevent@0__:expired, {name}]")).await;
-        let invalidated = leaves(&cache.next().await);
-        // A handover invalidates all keys.
-        assert!(invalidated[0] == "invalidate" && invalidated.get(1).is_none_or(|it| [name, "nil"].contains(&&it[..])));
+        let covers_name = |push: &str| push == "[\"invalidate\", nil]" || push.contains(&format!("\"{name}\""));
+        skip_invalidations_until(&mut cache, covers_name).await;
+    }
+}
+
+/// An election in any shard can add an invalidation of all keys, which the names from other shards then follow.
+async fn skip_invalidations_until(cache: &mut Redis, is_expected: impl Fn(&str) -> bool) {
+    loop {
+        let message = cache.next().await.to_string();
+        if is_expected(&message) {
+            return;
+        }
+        assert!(message.starts_with("[\"invalidate\""), "{message}");
     }
 }
 
