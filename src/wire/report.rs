@@ -139,6 +139,8 @@ pub struct PeerReport {
 
 /// The counter of [contained](kv_core::containment) panics in a [`StatsReport`].
 pub const PANICS_COUNTER: &str = "contained_panics";
+/// The gauge in a [`StatsReport`] that is 1 while the user `default` needs no password on that node.
+pub const NO_PASSWORD_GAUGE: &str = "default_user_without_password";
 
 /// A node's statistics since it started. Both lists have a fixed order.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]

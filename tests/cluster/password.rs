@@ -154,6 +154,21 @@ async fn tools_work_with_the_password_and_ask_for_it() {
 }
 
 #[tokio::test]
+async fn status_names_a_node_that_lacks_the_password_of_the_others() {
+    let mut nodes = start_with_password(2).await;
+    nodes.cluster.stop(1).await;
+    files::replace(&nodes.cluster.config(1), &format!("password = '{PASSWORD}'"), "");
+    nodes.cluster.run(1);
+    nodes.until_healthy().await;
+    let (_, status, _) = cli(&nodes, "status", PASSWORD);
+    assert_contains(&status, &["has a password on other nodes, but not on node 1."]);
+
+    set_password(&nodes, 1).await;
+    let (code, status, stderr) = cli(&nodes, "status", PASSWORD);
+    assert!(code == 0 && !status.contains("password"), "{status}{stderr}");
+}
+
+#[tokio::test]
 async fn a_node_joins_only_with_the_password() {
     let mut nodes = Nodes::start(1).await;
     nodes.connect(1).await.expect("SET key value", "OK").await;

@@ -11,6 +11,7 @@ use self::gateway::Gateway;
 use self::inspector::{Inspector, InspectorParts};
 use crate::actors::replica::ReplicaParts;
 use crate::backup::archivist::Archivist;
+use crate::clients::access::Guard;
 use crate::cluster::cluster_connection::ClusterConnection;
 use crate::context::NodeContext;
 use crate::runtime::env::now;
@@ -19,6 +20,7 @@ pub(crate) fn start(
     context: &NodeContext,
     connection: &ClusterConnection,
     archivist: Addr<Archivist>,
+    guard: Arc<Guard>,
 ) -> (Arc<Gateway>, Addr<Inspector>) {
     let NodeContext { config, start, replicas, admission, redis, .. } = context;
     let ReplicaParts { engine, gate, ring, hints, lease, stats, env, .. } = context.shared.clone();
@@ -38,6 +40,7 @@ pub(crate) fn start(
         hints,
         stats,
         admission: admission.clone(),
+        guard,
         replicas: replicas.clone(),
         gateway: gateway.clone(),
         archivist,

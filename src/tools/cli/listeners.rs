@@ -1,4 +1,4 @@
-//! Security notes for `status` and `cluster status`: unencrypted or anonymous clients, and expiring certificates.
+//! Security notes for `status` and `cluster status`: open nodes, their clients, and expiring certificates.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use kv_client::Client;
 use kv_core::id::NodeId;
 use kv_diagnostics::advice::format::expiry;
 use kv_wire::access::{DoorsReport, StragglerReport};
+use kv_wire::report::{NO_PASSWORD_GAUGE, StatsReport};
 use kv_wire::tls::Tls;
 
 use crate::connection::ConnectOptions;
@@ -72,4 +73,24 @@ impl Listeners {
     fn reports(&self) -> impl Iterator<Item = (NodeId, &DoorsReport)> {
         self.0.iter().filter_map(|(node, doors)| Some((*node, doors.as_ref()?)))
     }
+}
+
+/// The nodes on which the user `default` needs no password, although it needs one on another node.
+pub fn nodes_missing_password(stats: &[StatsReport]) -> Vec<NodeId> {
+    let reports = |report: &StatsReport, value: u64| report.counters.contains(&(NO_PASSWORD_GAUGE.into(), value));
+    if !stats.iter().any(|report| reports(report, 0)) {
+        return vec![];
+    }
+    stats.iter().filter(|report| reports(report, 1)).filter_map(|report| report.node).collect()
+}
+
+pub fn print_missing_password(nodes: &[NodeId], output: &mut Output) {
+    if nodes.is_empty() {
+        return;
+    }
+    output.lines(format_args!(
+        "\n* The user default has a password on other nodes, but not on node {}.\n  Anonymous clients may reach all \
+         data there. Run CONFIG SET requirepass, which covers every node.",
+        list(nodes)
+    ));
 }

@@ -17,7 +17,7 @@ use kv_wire::report::{Inspect, Inspection, PeerReport, ServiceReport, StatsRepor
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::listeners::Listeners;
+use crate::listeners::{Listeners, nodes_missing_password, print_missing_password};
 use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
 use crate::{groups, impairments, indexes, internal_errors, recovery, resharding, storage, zones};
@@ -91,6 +91,7 @@ impl Status {
             if groups.is_empty() { vec![] } else { resharding::reports(&client).await.unwrap_or_default() };
         let single_points = single_points(&ring, service.as_ref(), &groups, &shards, &up);
         let without_majority = without_majority(&ring.ring, &reports);
+        let missing_password = nodes_missing_password(&stats);
         if output.is_json() {
             let nodes: Vec<_> =
                 reports.iter().map(|(member, response)| as_json(member, response, &listeners)).collect();
@@ -102,6 +103,7 @@ impl Status {
                 "non_atomic_transactions": groups::non_atomic(&stats), "internal_errors": internal_errors::find(&stats),
                 "last_backup": backup.flatten().map(|last| json!({ "taken_ms": last.taken_ms, "age_s": age_s(last) })),
                 "archives": archives, "reshardings": reshardings, "database_zero": zero.ok(),
+                "nodes_missing_password": missing_password,
             }));
             return Ok(Exit::Done);
         }
@@ -175,6 +177,7 @@ impl Status {
         }
         groups::print_non_atomic(&stats, &connection.as_arguments(None), output);
         internal_errors::print(&internal_errors::find(&stats), output);
+        print_missing_password(&missing_password, output);
         listeners.print_insecure_clients(output);
         listeners.print_expiring_certificates(&connection, output);
         recovery::print(&client, problems.as_deref(), &connection.as_arguments(None), output);

@@ -17,11 +17,11 @@ use kv_core::key::Key;
 use kv_core::ring::Member;
 use kv_storage::{self as storage, Engine};
 use kv_wire::message::{Examined, ReplicaError, ToCoordinator, ToReplica};
-use kv_wire::report::PANICS_COUNTER;
 use kv_wire::report::{
     AntiEntropyReport, BackupAnswer, BackupRequest, HintsReport, Inspect, Inspection, LocateReport, PeerReport,
     RingReport, Role, StatsReport, StatusReport, TransfersReport,
 };
+use kv_wire::report::{NO_PASSWORD_GAUGE, PANICS_COUNTER};
 use kv_wire::zones::ZoneLink;
 use tokio::sync::oneshot;
 
@@ -33,6 +33,7 @@ use crate::actors::coordinator::messages::ReportLatencies;
 use crate::actors::replica::{HintGauge, Replica};
 use crate::admin::gateway::Gateway;
 use crate::backup::archivist::{Archive, Archivist};
+use crate::clients::access::Guard;
 use crate::clients::admission::Admission;
 use crate::cluster::lease::Lease;
 use crate::cluster::view::SharedRing;
@@ -78,6 +79,7 @@ pub struct InspectorParts {
     pub hints: Arc<HintGauge>,
     pub stats: Arc<Stats>,
     pub admission: Arc<Admission>,
+    pub guard: Arc<Guard>,
     pub replicas: Arc<Vec<Addr<Replica>>>,
     pub gateway: Arc<Gateway>,
     pub archivist: Addr<Archivist>,
@@ -297,6 +299,8 @@ impl InspectorParts {
         counters.extend(self.stats.copying.progress().into_counters());
         counters.push(("disk_bytes".into(), disk_bytes));
         counters.extend(self.stats.storage.metrics().into_iter().map(|metric| (metric.name.into(), metric.value)));
+        let has_no_password = self.guard.is_default_open(&self.guard.current_users());
+        counters.push((NO_PASSWORD_GAUGE.into(), has_no_password.into()));
         let left_s = self.config.node.tls.as_ref().and_then(|tls| tls.left_s());
         counters.extend(left_s.map(|left_s| ("certificate_days".into(), left_s.max(0) as u64 / 86_400)));
         StatsReport { node: Some(self.config.node.id), counters, latencies: self.stats.latencies() }
