@@ -27,7 +27,7 @@ use kv_termination::signals;
 use rand::{Rng, TryRngCore};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::server::{OpenRedis, ServeError, Server};
+use crate::server::{ServeError, Server, StartHooks};
 
 /// Why the process ended with an error.
 #[derive(Debug, thiserror::Error)]
@@ -53,17 +53,17 @@ pub fn run(config: Config) -> Result<(), RunError> {
 
 /// Like [`run`], with every configuration key.
 pub fn run_with(settings: Settings) -> Result<(), RunError> {
-    run_and_notify(settings, &mut |_| ())
+    run_with_hooks(settings, StartHooks::default())
 }
 
-/// Like [`run_with`]. Calls `started` each time that the node has become ready.
-pub fn run_and_notify(settings: Settings, started: &mut dyn FnMut(&Server)) -> Result<(), RunError> {
+/// Like [`run_with`], with additional steps in each start.
+pub fn run_with_hooks(settings: Settings, hooks: StartHooks) -> Result<(), RunError> {
     // The usual 1024 descriptors allow only a few hundred clients.
     let allowed = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: allowed.maximum, ..allowed }) {
         log::debug!("cannot raise the limit on open files: {error}");
     }
-    run_with_restarts(settings, None, started, &mut || Box::pin(signals::told_to_stop()))
+    run_with_restarts(settings, hooks, &mut |_| (), &mut || Box::pin(signals::told_to_stop()))
 }
 
 /// Blocks while the node runs. Calls `started` when it is ready, and stops when the future from `stop` resolves. Both
@@ -82,7 +82,7 @@ pub fn run_until_with<F: Future<Output = io::Result<()>>>(
     mut started: impl FnMut(&Server),
     mut stop: impl FnMut() -> F,
 ) -> Result<(), RunError> {
-    run_with_restarts(settings, None, &mut started, &mut || Box::pin(stop()))
+    run_with_restarts(settings, StartHooks::default(), &mut started, &mut || Box::pin(stop()))
 }
 
 type Stop<'a> = Pin<Box<dyn Future<Output = io::Result<()>> + 'a>>;
@@ -90,7 +90,7 @@ type Stop<'a> = Pin<Box<dyn Future<Output = io::Result<()>> + 'a>>;
 /// Not generic, because every caller's crate would otherwise compile the whole start-up of a node again.
 pub fn run_with_restarts<'a>(
     mut settings: Settings,
-    open_redis: Option<OpenRedis>,
+    hooks: StartHooks,
     started: &mut dyn FnMut(&Server),
     stop: &mut dyn FnMut() -> Stop<'a>,
 ) -> Result<(), RunError> {
@@ -111,7 +111,7 @@ pub fn run_with_restarts<'a>(
         };
         let home: SharedHome = Arc::new(Mutex::new(home));
         // The runtime polls its main future whenever any task has run, which is several times for each request.
-        let result = System::new().block_on(with_own_waker(serve(&settings, open_redis, &home, started, stop())));
+        let result = System::new().block_on(with_own_waker(serve(&settings, hooks, &home, started, stop())));
         // The actors ended with the system, so this should be the last reference.
         let home = Arc::into_inner(home).map(|home| home.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner()));
         let Some(mut home) = home else {
@@ -160,7 +160,7 @@ fn quarantine(home: &mut dyn Home) -> Result<(), StorageError> {
 /// Serves until `stop`. Returns the reason if the node ended by itself.
 async fn serve(
     settings: &Settings,
-    open_redis: Option<OpenRedis<'_>>,
+    hooks: StartHooks<'_>,
     home: &SharedHome,
     started: &mut dyn FnMut(&Server),
     stop: impl Future<Output = io::Result<()>>,
@@ -177,7 +177,7 @@ async fn serve(
         biased;
         stopped = &mut stop => stopped.map(|()| None).map_err(RunError::Signals),
         () = mounted_over(home) => Ok(Some(Ending::Covered)),
-        server = Box::pin(Server::start_with(config.clone(), home.clone(), None, env.clone(), open_redis)) => match server {
+        server = Box::pin(Server::start_with(config.clone(), home.clone(), None, env.clone(), hooks)) => match server {
             Ok(server) => {
                 if let Some(address) = server.address() {
                     log::info!("serving on {address} with {arbiters} event-loop thread(s)");
@@ -187,7 +187,7 @@ async fn serve(
                     let scheme = if config.node.tls.is_some() { "https" } else { "http" };
                     log::info!("web console: {scheme}://{address}/ui");
                 }
-                if let Some(address) = server.address().filter(|_| open_redis.is_none()) {
+                if let Some(address) = server.address().filter(|_| hooks.open_redis.is_none()) {
                     log::info!("ready: `kv-cli --servers {address} write foo bar`, or `kv-cli --servers {address} status`");
                 }
                 started(&server);

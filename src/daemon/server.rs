@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,6 +57,16 @@ impl ServeError {
 /// Serves Redis clients in place of `resp.listen`, until the receiver changes. Returns the port to advertise.
 pub type OpenRedis<'a> = &'a (dyn Fn(&Frontend, watch::Receiver<bool>) -> io::Result<Option<u16>> + Sync);
 
+/// Runs once the node works. Clients are told that it is starting until the future resolves.
+pub type BeforeClients<'a> = &'a (dyn Fn(NodeHandle) -> Pin<Box<dyn Future<Output = ()> + Send>> + Sync);
+
+/// What a program adds to each start of its node.
+#[derive(Clone, Copy, Default)]
+pub struct StartHooks<'a> {
+    pub open_redis: Option<OpenRedis<'a>>,
+    pub before_clients: Option<BeforeClients<'a>>,
+}
+
 /// A running node and its listeners.
 pub struct Server {
     pub node: Node,
@@ -80,7 +91,7 @@ impl Server {
         given: Option<Arc<dyn Service>>,
         env: Env,
     ) -> Result<Server, ServeError> {
-        Server::start_with(config, home, given, env, None).await
+        Server::start_with(config, home, given, env, StartHooks::default()).await
     }
 
     pub(crate) async fn start_with(
@@ -88,8 +99,9 @@ impl Server {
         home: SharedHome,
         given: Option<Arc<dyn Service>>,
         env: Env,
-        open_redis: Option<OpenRedis<'_>>,
+        hooks: StartHooks<'_>,
     ) -> Result<Server, ServeError> {
+        let StartHooks { open_redis, before_clients } = hooks;
         let mut resolved = config.clone();
         resolved.node.resp.listen.take_if(|_| open_redis.is_some());
         let node = &mut resolved.node;
@@ -127,6 +139,14 @@ impl Server {
         let member = bootstrap.run(given).await?;
         let node = Node::start(member, home, reception, frontend.guard, resp::interpret, stats, env).await?;
         let transactions = Transactions::start(node.services(), resp::STEPS);
+        if let Some(before_clients) = before_clients {
+            tokio::select! {
+                biased;
+                () = before_clients(node.handle.clone()) => {}
+                // The caller sees the same ending, and stops a server that has admitted no client.
+                _ = node.ended() => return Ok(Server { node, transactions, address, http, published, stop }),
+            }
+        }
         if let Some(port) = redis_port {
             node.handle.advertise_redis(node.handle.env.settings().failover.clone(), port, stop.subscribe());
         }

@@ -94,10 +94,9 @@ fn main() -> ExitCode {
         log::warn!("{warning}");
     }
     let data_dir = settings.config().node.data_dir.clone();
-    let mut enforce_password = |server: &kv_daemon::server::Server| {
-        kv_node::runtime::tasks::spawn(password::enforce(server.node.handle.clone(), replaces));
-    };
-    match kv_daemon::process::run_and_notify(settings, &mut enforce_password) {
+    let enforce_password = |node| Box::pin(password::enforce(node, replaces.clone())) as _;
+    let hooks = kv_daemon::server::StartHooks { open_redis: None, before_clients: Some(&enforce_password) };
+    match kv_daemon::process::run_with_hooks(settings, hooks) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             log::error!("{}", rescue::explain(&error, &data_dir));

@@ -63,8 +63,10 @@ impl PasswordFlags {
         if settings.config().node.resp.password.is_some() {
             return Ok(Replaces::AnyPassword);
         }
-        let is_new = !path.exists();
-        if is_new {
+        let marker = path.with_added_extension("pending");
+        if !path.exists() {
+            // The marker comes first, because this start may fail before the password has taken effect.
+            File::create(&marker).map_err(|error| PasswordError::Unwritable(path.clone(), error))?;
             let password = Secret::draw().0;
             write(path, &password).map_err(|error| PasswordError::Unwritable(path.clone(), error))?;
             // This bypasses the log, whose filter could drop the only notice. If nobody reads it, the file remains.
@@ -76,30 +78,48 @@ impl PasswordFlags {
         }
         let password = read(path)?;
         settings.configure(|config| config.node.resp.password = Some(password));
-        // The old file must not bring back a password that `CONFIG SET` has revoked.
-        Ok(if is_new { Replaces::AnyPassword } else { Replaces::NoPassword })
+        Ok(Replaces::AnyPasswordOnce { marker })
     }
 }
 
 /// Which stored state of the default user the configured password replaces at a start. `--generate-password` promises a
 /// password, so it must not be defeated by an earlier `CONFIG SET requirepass`.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub enum Replaces {
     Nothing,
-    NoPassword,
+    /// Any while the marker file exists, and afterwards only the lack of a password. An old generated password must not
+    /// come back after `CONFIG SET` has revoked it.
+    AnyPasswordOnce {
+        marker: PathBuf,
+    },
     AnyPassword,
 }
 
-/// Returns the default user of a single node to the configured password, or else warns if that has no effect.
+/// Returns the default user of a single node to the configured password, or else warns if that has no effect. It must
+/// end before clients are admitted, because a Redis client stays logged in.
 pub async fn enforce(node: NodeHandle, replaces: Replaces) {
+    replace_stored(&node, &replaces).await;
+    if let Replaces::AnyPasswordOnce { marker } = replaces
+        && let Err(error) = fs::remove_file(&marker)
+        && marker.exists()
+    {
+        log::warn!("each start undoes CONFIG SET requirepass until you delete {}: {error}", marker.display());
+    }
+}
+
+async fn replace_stored(node: &NodeHandle, replaces: &Replaces) {
     let Some(password) = node.config.node.resp.password.clone() else { return };
-    let stored = node.guard.current_users().default_user().passwords.clone();
-    if stored == Passwords::Configured || node.guard.accepts_default_password(&Secret(password)) {
+    let stored = node.guard.current_users().default_user().clone();
+    if !stored.is_on {
+        log::warn!("resp.password admits no client, because an ACL rule has turned the user default off");
+        return;
+    }
+    if stored.passwords == Passwords::Configured || node.guard.accepts_default_password(&Secret(password)) {
         return;
     }
     let is_replaced = match replaces {
         Replaces::Nothing => false,
-        Replaces::NoPassword => stored == Passwords::Any,
+        Replaces::AnyPasswordOnce { marker } => marker.exists() || stored.passwords == Passwords::Any,
         Replaces::AnyPassword => true,
     };
     // One member's restart must not undo a change for all of them.
@@ -115,8 +135,12 @@ pub async fn enforce(node: NodeHandle, replaces: Replaces) {
         users.set_acl_user(DEFAULT_USER, user);
         Ok(())
     };
+    let mut warn_at = now() + ATTEMPT_TIME;
     while let Err(failure) = node.change_acl_users(&reset, now() + ATTEMPT_TIME).await {
-        log::debug!("the configured password is not stored yet: {failure}");
+        if now() >= warn_at {
+            log::warn!("clients wait until the configured password is stored: {failure}");
+            warn_at = now() + ATTEMPT_TIME;
+        }
         sleep(RETRY_DELAY).await;
     }
     log::warn!("the configured password has replaced the one from CONFIG SET requirepass or an ACL rule");

@@ -1,10 +1,10 @@
 //! The default command of the `Containerfile`'s last stage.
 
 use std::fs;
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 
 use kv_test_support::resp::Redis;
-use kv_test_support::wait::{until_listening, until_true};
 
 use super::network::{Container, Network};
 
@@ -73,22 +73,40 @@ async fn a_given_password_is_neither_kept_nor_printed() {
     }
 }
 
+/// Runs the image until it has served a client that logs in with `password`, and sets the password `later`.
+async fn change_password(network: &mut Network, variables: &[(&str, &str)], password: &str, later: &str) -> String {
+    let node = container(network, variables);
+    network.start(&node, &command(network));
+    network.logs("kv", "serving on ").await;
+    let mut redis = Redis::connect(&format!("{}:{}", node.ip, network.ports[2])).await;
+    redis.expect("GET k", "-NOAUTH").await;
+    redis.expect(&format!("AUTH {password}; CONFIG SET requirepass {later}"), "OK").await;
+    drop(redis);
+    network.stop("kv").await;
+    network.log("kv")
+}
+
 #[tokio::test]
-async fn a_start_restores_a_password_that_a_command_has_removed_or_replaced() {
+async fn a_start_restores_a_password_before_it_serves_clients() {
     let Some(mut network) = Network::new() else { return };
-    // Each is the given password, and the one that a command sets afterwards.
-    for (given, later) in [("first", "\"\""), ("first", "changed"), ("second", "second")] {
-        let node = container(&network, &[("KV_PASSWORD", given)]);
-        network.start(&node, &command(&network));
-        let address = format!("{}:{}", node.ip, network.ports[2]);
-        until_listening(&address).await;
-        let mut redis = Redis::connect(&address).await;
-        until_true("the given password applies", async || redis.ask(&format!("AUTH {given}")).await == "OK").await;
-        until_true("the node serves", async || redis.ask("PING").await == "PONG").await;
-        let anonymous = async || Redis::connect(&address).await.ask("GET k").await;
-        until_true("it is required", async || anonymous().await.starts_with("-NOAUTH")).await;
-        redis.expect(&format!("CONFIG SET requirepass {later}"), "OK").await;
-        drop(redis);
-        network.stop("kv").await;
+    change_password(&mut network, &[("KV_PASSWORD", "first")], "first", "\"\"").await;
+    for given in ["first", "second"] {
+        let log = change_password(&mut network, &[("KV_PASSWORD", given)], given, "changed").await;
+        let (before_clients, _) = log.split_once("serving on ").unwrap();
+        assert!(before_clients.contains("the configured password has replaced"), "{log}");
     }
+}
+
+#[tokio::test]
+async fn a_password_that_a_failed_start_has_generated_applies_once() {
+    let Some(mut network) = Network::new() else { return };
+    change_password(&mut network, &[("KV_PASSWORD", "first")], "first", "forgotten").await;
+    let node = container(&network, &[]);
+    let occupied = TcpListener::bind(format!("{}:{}", node.ip, network.ports[2])).unwrap();
+    network.exec(&node, &command(&network)).unwrap_err();
+    drop(occupied);
+
+    let generated = fs::read_to_string(network.path("volume/password")).unwrap();
+    change_password(&mut network, &[], generated.trim(), "later").await;
+    change_password(&mut network, &[], "later", "later").await;
 }

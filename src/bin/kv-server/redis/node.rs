@@ -125,7 +125,8 @@ fn run_node(settings: Settings, dump: Dump, parts: &Arc<Parts>) -> Result<bool> 
     });
     let open = |frontend: &Frontend, stop| server.clone().open(frontend, stop);
     let stop = &mut || Box::pin(server.until_stopped()) as _;
-    let result = kv_daemon::process::run_with_restarts(settings, Some(&open), &mut |_| (), stop);
+    let hooks = kv_daemon::server::StartHooks { open_redis: Some(&open), before_clients: None };
+    let result = kv_daemon::process::run_with_restarts(settings, hooks, &mut |_| (), stop);
     let data = server.parts.directory.data();
     let failure = server.failure.get().map(|failure| match server.is_store_usable.load(Ordering::SeqCst) {
         true => failure.clone(),
