@@ -138,6 +138,8 @@ pub enum Need<'a> {
     All(Right),
     /// `watch` or `admin` on the cluster, so that an administrator can follow the work that they start.
     Progress,
+    /// To read this key with some command, so that the client may have it in its cache.
+    Cache(&'a [u8], &'a [u8]),
     /// To be told the name of a key that the client has not named, as by tracking or a keyspace notification.
     SeeName(&'a [u8], &'a [u8]),
     /// To be shown another client's request on this key, as by `MONITOR`.
@@ -194,7 +196,9 @@ impl fmt::Display for Need<'_> {
             Need::Properties(bucket) => write!(f, "anything in bucket {}", QuotedName(bucket)),
             Need::All(right) => write!(f, "{right} on the cluster"),
             Need::Progress => f.write_str("watch or admin on the cluster"),
-            Need::SeeName(bucket, name) | Need::SeeValue(bucket, name) => Need::Key(Right::Read, bucket, name).fmt(f),
+            Need::Cache(bucket, name) | Need::SeeName(bucket, name) | Need::SeeValue(bucket, name) => {
+                Need::Key(Right::Read, bucket, name).fmt(f)
+            }
             Need::SeeAllValues => Need::All(Right::Read).fmt(f),
             Need::SeeChannel(channel) => Need::channel(Right::Read, channel).fmt(f),
             Need::SeeAllChannels => Need::Bucket(Right::Read, CHANNEL_BUCKET).fmt(f),
@@ -220,7 +224,7 @@ impl Grants {
             }
             Need::All(right) => self.scopes(right).any(|scope| scope.covers(&Scope::default())),
             Need::Progress => self.meet(Need::All(Right::Watch)) || self.meet(Need::All(Right::Admin)),
-            Need::SeeName(bucket, name) | Need::SeeValue(bucket, name) => {
+            Need::Cache(bucket, name) | Need::SeeName(bucket, name) | Need::SeeValue(bucket, name) => {
                 self.meet(Need::Key(Right::Read, bucket, name))
             }
             Need::SeeAllValues => self.meet(Need::All(Right::Read)),

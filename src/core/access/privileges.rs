@@ -27,11 +27,18 @@ const SETUSER: StandIn = ("acl|setuser", ADMINISTRATIVE);
 /// These show the arguments of other clients' commands.
 const MONITORS: [StandIn; 3] =
     [("monitor", ADMINISTRATIVE), ("slowlog|get", ADMINISTRATIVE), ("commandlog|get", ADMINISTRATIVE)];
+/// These show the names of keys that the client has not named.
+const NAME_FEEDS: [StandIn; 4] = [
+    ("client|tracking", &["connection", "slow"]),
+    ("subscribe", &["pubsub", "slow"]),
+    ("psubscribe", &["pubsub", "slow"]),
+    ("acl|log", ADMINISTRATIVE),
+];
 const ADMINISTRATIVE: &[&str] = &["admin", "slow", "dangerous"];
 
 /// For a test that compares their categories with the command table.
 pub fn stand_ins() -> Vec<StandIn> {
-    [&READ[..], &WRITE, &MONITORS, &[SCAN, FLUSHDB, INFO, SETUSER]].concat()
+    [&READ[..], &WRITE, &MONITORS, &NAME_FEEDS, &[SCAN, FLUSHDB, INFO, SETUSER]].concat()
 }
 
 /// What an authenticated client may do at one moment.
@@ -97,7 +104,10 @@ impl AppliedRules<'_> {
         let mut selectors = self.permissions.selectors();
         match need {
             Need::Login => true,
-            Need::SeeName(bucket, key) => self.any_of(bucket, |selector| selector.allows_key(key, KeyAccess::READ)),
+            Need::Cache(bucket, key) => self.any_of(bucket, |selector| selector.allows_key(key, KeyAccess::READ)),
+            Need::SeeName(bucket, key) => {
+                self.any_of(bucket, |selector| shows_names(selector) && selector.allows_key(key, KeyAccess::READ))
+            }
             Need::SeeValue(bucket, key) => {
                 self.any_of(bucket, |selector| shows_values(selector) && selector.allows_key(key, KeyAccess::READ))
             }
@@ -176,6 +186,11 @@ fn lists_keys(selector: &Selector) -> bool {
 /// A selector such as `(+exists ~*)` must not widen what `MONITOR` shows.
 fn shows_values(selector: &Selector) -> bool {
     allows(selector, &READ) || MONITORS.iter().any(|command| allows(selector, &[*command]))
+}
+
+/// A selector such as `(+set ~*)` must not widen what tracking and keyspace notifications show.
+fn shows_names(selector: &Selector) -> bool {
+    [READ[0], SCAN].iter().chain(&MONITORS).chain(&NAME_FEEDS).any(|command| allows(selector, &[*command]))
 }
 
 fn has_all(selector: &Selector, access: KeyAccess) -> bool {

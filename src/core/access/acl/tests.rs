@@ -87,11 +87,14 @@ fn other_ports_need_the_commands_that_could_do_the_same() {
 #[test]
 fn an_authorized_command_reveals_no_other_key() {
     let scope = RuleScope { is_command_authorized: true, covers_cluster: false };
-    let rules = "%W~w* ~a* +@all db=0 (+exists ~e*)";
+    let rules = "%W~w* ~a* +@all db=0 (+exists ~e*) (+get ~g*)";
     assert!(meets(rules, scope, Need::Key(Right::Read, b"db0", b"w1")));
     assert!(meets(rules, scope, Need::SeeValue(b"db0", b"a1")));
-    assert!(meets(rules, scope, Need::SeeName(b"db0", b"e1")));
+    assert!(meets(rules, scope, Need::SeeName(b"db0", b"g1")));
+    assert!(meets(rules, scope, Need::Cache(b"db0", b"e1")));
     for need in [
+        Need::Cache(b"db0", b"w1"),
+        Need::SeeName(b"db0", b"e1"),
         Need::SeeName(b"db0", b"w1"),
         Need::SeeName(b"db1", b"a1"),
         Need::SeeValue(b"db0", b"e1"),

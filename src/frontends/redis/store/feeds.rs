@@ -138,7 +138,7 @@ impl Poller {
         }
         let is_broadcast = !self.poll.prefixes.is_empty();
         if is_broadcast {
-            names.retain(|name| self.caller.could(Need::SeeName(bucket, name)));
+            names.retain(|name| self.caller.could(Need::Cache(bucket, name)));
         }
         // Without a receiver, the client is told that its redirection is broken.
         let Some(receiver) = channel.shared.connections.get(self.receiver) else { return Some(names) };
