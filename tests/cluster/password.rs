@@ -364,6 +364,7 @@ async fn an_upgrade_from_the_previous_release_keeps_members_and_clients_connecte
 #[tokio::test]
 async fn a_restore_neither_changes_nor_omits_a_password() {
     let source = Nodes::start(1).await;
+    assert_eq!(cli(&source, "bucket set carts conflict=lww", "").0, 0);
     let mut redis = source.connect(1).await;
     redis.expect("SET key value; ACL SETUSER app on >secret db=0 ~k?y +get; CONFIG SET requirepass old", "OK").await;
     let folder = tempfile::tempdir().unwrap();
@@ -383,7 +384,9 @@ async fn a_restore_neither_changes_nor_omits_a_password() {
     }
 
     let target = Nodes::start(1).await;
+    let buckets = run(&mut target.cli(&["bucket", "list", "--json"])).1;
     let (code, _, error) = run(&mut target.cli(&["restore", &closed]));
+    assert_eq!(run(&mut target.cli(&["bucket", "list", "--json"])).1, buckets);
     assert_ne!(code, 0);
     assert_contains(&error, &["has a password and this cluster has none"]);
     target.connect(1).await.expect("GET key", "nil").await;

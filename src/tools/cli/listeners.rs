@@ -90,7 +90,7 @@ pub fn print_missing_password(nodes: &[NodeId], output: &mut Output) {
     }
     output.lines(format_args!(
         "\n* The user default has a password on other nodes, but not on node {}.\n  Anonymous clients may reach all \
-         data there. Run CONFIG SET requirepass, which covers every node.",
+         data there. Restart it with the password, or run CONFIG SET requirepass.",
         list(nodes)
     ));
 }

@@ -298,6 +298,9 @@ impl Restore {
             false if cluster.id == manifest.cluster_id => Policy::Keep,
             false => Policy::Fill,
         };
+        if let Some(metadata) = metadata {
+            metadata::check(client, metadata, policy).await?;
+        }
         let mut plan = buckets::Plan::default();
         if !self.data_only {
             plan = current.plan(client, backup, policy, interrupt).await?;

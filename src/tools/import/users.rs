@@ -1,7 +1,7 @@
 //! Copies the ACL users of a Redis server.
 
 use kv_admin::Tree;
-use kv_admin::acl::{USERS, check_size, check_support, default_user_to_copy};
+use kv_admin::acl::{USERS, check_protection, check_size, check_support, default_user_to_copy};
 use kv_cli_runtime::{CliError, note};
 use kv_client::Client;
 use kv_core::access::Users;
@@ -54,6 +54,7 @@ pub async fn store(client: &Client, lines: &[String], skip_existing: bool) -> Re
     let tree = Tree { client, sync: true };
     if let Some(position) = imported.iter().position(|(name, _)| name == DEFAULT_USER) {
         let (name, user) = imported.remove(position);
+        check_protection(client, &user).await?;
         let target = tree.read::<Users>(USERS).await?.unwrap_or_default().value;
         imported.extend(default_user_to_copy(client, &user, &target).await?.map(|user| (name, user)));
     }

@@ -227,6 +227,45 @@ async fn imports_and_backups_keep_the_rules() {
 }
 
 #[tokio::test]
+async fn imports_and_restores_give_a_password_only_to_a_server_without_one() {
+    let Some(source) = RedisServer::start().await else { return };
+    Redis::connect(&source.address).await.expect("SET a 1; CONFIG SET requirepass source", "OK").await;
+    let import = format!("import redis://:source@{} --users", source.address);
+    let mut open = Server::new();
+    open.start("--databases 1").await;
+    open.admin(&import).unwrap();
+    let mut redis = Redis::connect(&open.address).await;
+    redis.expect("GET a", "-NOAUTH").await;
+    redis.expect("AUTH source; GET a", "1").await;
+    open.admin("backup copy").unwrap();
+
+    for command in [import, format!("restore {}", open.path("copy").display())] {
+        let mut closed = Server::new();
+        closed.start("--databases 1 --requirepass own").await;
+        closed.admin(&command).unwrap();
+        let mut redis = Redis::connect(&closed.address).await;
+        redis.expect("AUTH source", "-WRONGPASS").await;
+        redis.expect("AUTH own; GET a", "1").await;
+    }
+}
+
+#[tokio::test]
+async fn a_selector_that_cannot_read_reveals_no_name() {
+    let mut server = Server::new();
+    let mut writer = server.start("--databases 1 --notify-keyspace-events E$").await;
+    writer.expect("ACL SETUSER app on >pw ~own:* &* +@all (+set ~*)", "OK").await;
+    let mut cache = Redis::connect(&server.address).await;
+    cache.expect("HELLO 3 AUTH app pw; CLIENT TRACKING ON BCAST", "OK").await;
+    let mut subscriber = Redis::connect(&server.address).await;
+    subscriber.last_reply("AUTH app pw; SUBSCRIBE __keyevent@0__:set").await;
+
+    writer.expect("SET secret 1", "OK").await;
+    cache.expect_next("[invalidate, nil]").await;
+    writer.expect("SET own:1 1", "OK").await;
+    subscriber.expect_next("[message, __keyevent@0__:set, own:1]").await;
+}
+
+#[tokio::test]
 async fn loading_an_acl_file_keeps_a_password_that_it_does_not_define() {
     let mut server = Server::new();
     fs::write(server.path("users.acl"), "user app on\n").unwrap();

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use kv_admin::Tree;
-use kv_admin::acl::{check_support, default_user_to_copy};
+use kv_admin::acl::{check_protection, check_support, default_user_to_copy};
 use kv_admin::tree::Record;
 use kv_cli_runtime::{CliError, Interrupt, note};
+use kv_client::Client;
 use kv_coordination::registry::USERS;
 use kv_core::access::acl::DEFAULT_USER;
 use kv_core::access::{Denied, Users};
@@ -16,6 +17,14 @@ use crate::gap::Gap;
 use crate::history::{HISTORY, History, VERSION_STEP};
 use crate::manifest::Manifest;
 use crate::metadata::Metadata;
+
+/// Fails if the restore would put the keys of a cluster with a password into another one that has none.
+pub async fn check(client: &Client, backup: &Metadata, policy: Policy) -> Result<(), CliError> {
+    match backup.users.acl_users().get(DEFAULT_USER) {
+        Some(user) if policy != Policy::Keep => check_protection(client, user).await,
+        _ => Ok(()),
+    }
+}
 
 pub async fn restore(
     tree: Tree<'_>,
@@ -66,19 +75,32 @@ pub async fn restore(
             save(tree, &mut history).await?;
         }
     }
+    let wanted = restorable_users(tree, &backup.users).await?;
     if policy != Policy::Keep {
         if !has_all_znodes {
             history.value.lacking_znodes.insert(manifest.cluster_id);
         }
-        users = restore_users(tree, &backup.users, &sources, &mut history, policy, report).await?;
+        users = restore_users(tree, &wanted, &sources, &mut history, policy, report).await?;
     }
-    report.kept.users = differing(&backup.users, &users);
+    report.kept.users = differing(&wanted, &users);
     for (name, user) in &users.by_name {
         if user.secrets.iter().any(|secret| backup.users.grants(name, Some(secret)) == Err(Denied::Revoked)) {
             note(format_args!("warning: user {name} still has a secret that the backup lists as revoked"));
         }
     }
     Ok(())
+}
+
+/// The backup's users, without what a restore never changes of the default one.
+async fn restorable_users(tree: Tree<'_>, backup: &Users) -> Result<Users, CliError> {
+    let mut users = backup.clone();
+    if let Some(user) = backup.acl_users().get(DEFAULT_USER) {
+        match default_user_to_copy(tree.client, user, &read_users(tree).await?.value).await? {
+            Some(user) => users.set_acl_user(DEFAULT_USER, user),
+            None => users.remove(DEFAULT_USER),
+        }
+    }
+    Ok(users)
 }
 
 /// Returns the resulting users.
@@ -91,14 +113,7 @@ async fn restore_users(
     report: &mut Report,
 ) -> Result<Users, CliError> {
     let Record { value: current, version } = read_users(tree).await?;
-    let mut backup = backup.clone();
-    if let Some(user) = backup.acl_users().get(DEFAULT_USER) {
-        match default_user_to_copy(tree.client, user, &current).await? {
-            Some(user) => backup.set_acl_user(DEFAULT_USER, user),
-            None => backup.remove(DEFAULT_USER),
-        }
-    }
-    let mut merged = current.clone().with_restored(&backup, policy == Policy::Overwrite);
+    let mut merged = current.clone().with_restored(backup, policy == Policy::Overwrite);
     report.restored.users = differing(&merged, &current);
     if report.restored.users.is_empty() {
         history.value.complete_at(sources, &current, current.version);
