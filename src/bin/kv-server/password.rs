@@ -87,8 +87,8 @@ impl PasswordFlags {
 #[derive(Clone)]
 pub enum Replaces {
     Nothing,
-    /// Any while the marker file exists, and afterwards only the lack of a password. An old generated password must not
-    /// come back after `CONFIG SET` has revoked it.
+    /// A generated password replaces any stored one while its marker file exists. Later it applies only if the user has
+    /// no password, so that it cannot come back after `CONFIG SET` has revoked it.
     AnyPasswordOnce {
         marker: PathBuf,
     },

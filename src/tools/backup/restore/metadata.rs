@@ -91,7 +91,7 @@ pub async fn restore(
     Ok(())
 }
 
-/// The backup's users, without what a restore never changes of the default one.
+/// The backup's users, with the default user adjusted or left out so that the target keeps its password.
 async fn restorable_users(tree: Tree<'_>, backup: &Users) -> Result<Users, CliError> {
     let mut users = backup.clone();
     if let Some(user) = backup.acl_users().get(DEFAULT_USER) {
