@@ -51,6 +51,8 @@ pub struct Recovered {
     pub time_ms: u64,
     /// The backup does not depend on these files.
     pub damage: Vec<String>,
+    /// The only buckets that the backup describes. `None` if it describes the whole cluster.
+    pub buckets: Option<BTreeSet<String>>,
     _directory: Staging,
 }
 
@@ -61,6 +63,13 @@ struct Plan<'a> {
     gaps: Vec<Gap>,
 }
 
+struct Replayed {
+    contents: Contents,
+    time_ms: u64,
+    damage: Vec<String>,
+    buckets: Option<BTreeSet<String>>,
+}
+
 impl Recovery<'_> {
     pub async fn run(&self) -> Result<Recovered, CliError> {
         let temporary = |error| CliError::Usage(describe_temporary_error(error));
@@ -69,11 +78,12 @@ impl Recovery<'_> {
         let scratch = directory.content().join("scratch");
         let path = directory.content().join("backup");
 
-        let (contents, time_ms, damage) = Interrupt::listen()?.cancels(self.replay(&scratch)).await?;
+        let Replayed { contents, time_ms, damage, buckets } =
+            Interrupt::listen()?.cancels(self.replay(&scratch)).await?;
         Destination::begin(Place::open(&path)?, Codec::default())?.write(contents).await?;
         fs::remove_dir_all(scratch).map_err(temporary)?;
         let backup = StoredBackup::open(&path, &Codec::default()).await?.shown_as(self.place.path.clone());
-        Ok(Recovered { backup, time_ms, damage, _directory: directory })
+        Ok(Recovered { backup, time_ms, damage, buckets, _directory: directory })
     }
 
     fn root(&self) -> Directory {
@@ -81,7 +91,7 @@ impl Recovery<'_> {
     }
 
     /// A file that proves damaged is left out in the next attempt, in which another chain may cover the time.
-    async fn replay(&self, scratch: &Path) -> Result<(Contents, u64, Vec<String>), CliError> {
+    async fn replay(&self, scratch: &Path) -> Result<Replayed, CliError> {
         let root = self.root();
         let mut bad = BadFiles::new();
         let mut index = self.await_window().await?;
@@ -117,7 +127,13 @@ impl Recovery<'_> {
                 }
                 progress.end();
                 let contents = self.contents(&index, plan.time_ms, plan.gaps, shards, engine).await?;
-                break 'attempts Ok((contents, plan.time_ms, index.damage.clone()));
+                let flushed = plan.shards.iter().map(|(chain, _)| chain.manifest.shard.bucket.clone());
+                let buckets = match self.bucket {
+                    Some(bucket) => Some([bucket.to_owned()].into()),
+                    None => self.before_flush.then(|| flushed.collect()),
+                };
+                let damage = index.damage.clone();
+                break 'attempts Ok(Replayed { contents, time_ms: plan.time_ms, damage, buckets });
             };
             if !bad.insert(name.clone()) {
                 return Err(root.place.error(format!("{name} is damaged")));
