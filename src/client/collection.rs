@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kv_core::collection::{AnyContents, Contents};
 use kv_core::id::NodeId;
 use kv_core::key::Key;
-use kv_core::request::{Answer, Edited, Failure, Request, Value};
+use kv_core::request::{Answer, Condition, Edited, Failure, Operation, Request, Value};
 use kv_wire as wire;
 use kv_wire::collection::ReadMode;
 
@@ -124,11 +124,23 @@ impl Client {
         let usual = self.topology.settings().timeout;
         let timeout = timeout.unwrap_or(usual.saturating_mul(1 + (request.weight() / BYTES_PER_TIMEOUT) as u32));
         let (answer, address) = dispatch::perform(&self.topology, request, Some(timeout)).await?;
-        let replies = Edited::from_answer(answer, &address)?.before.unwrap_or_default();
+        let Edited { done, before, .. } = Edited::from_answer(answer, &address)?;
+        // There are no replies unless a program has run.
+        let Some(replies) = before else { return Ok(done) };
         match wire::collection::was_written(&replies) {
             Some(written) => Ok(written?),
             None => Err(ClientError::OutcomeUnknown { address, reason: "the response was malformed".into() }),
         }
+    }
+
+    /// Performs an edit, such as one from [`wire::collection`], under a condition. Returns whether it has written.
+    #[doc(hidden)]
+    pub async fn write_if(&self, mut operation: Operation, condition: Condition) -> Result<bool, ClientError> {
+        let Operation::Edit { edit, .. } = &mut operation else {
+            return Err(Failure::Invalid("only an edit can have a condition".into()).into());
+        };
+        edit.condition = condition;
+        self.write_whole(Request { operation, options: Default::default() }, None).await
     }
 
     /// See [`wire::collection::write_string`].

@@ -241,7 +241,7 @@ impl ObjectReader {
             self.snapshot.get(&keys::record(self.snapshot.checkpoint.header.namespace, partition, &key.name))?;
         let record = StoredRecord::decode(&key.name, stored.ok_or(PageError::Missing)?)?;
         let load = self.snapshot.loader(record.root().and(record.tree).ok_or(PageError::Missing)?);
-        let segment = Segment::read(record.into_value(), false, &mut cursor, self.page_bytes(), &load)?;
+        let segment = Segment::read(record.into_value(), &mut cursor, self.page_bytes(), &load)?;
         let position = msgpack::encode(&(partition, &key.name, &cursor));
         page.next =
             Some(if cursor.is_done() { key.stored(partition) } else { [SEGMENT_CURSOR, &position].concat().into() });

@@ -273,7 +273,7 @@ mod tests {
     fn segment(written_ms: u64, offset: u64) -> Bytes {
         let root = kv_core::request::Value { bytes: Bytes::new(), metadata: None, written_ms, expires_ms: None };
         let mut entry = vec![0xf0];
-        kv_core::msgpack::append(&Segment { root, offset, pages: vec![], replaces: false }, &mut entry);
+        kv_core::msgpack::append(&Segment { root, offset, pages: vec![], replaces: false, since: None }, &mut entry);
         Bytes::from(entry)
     }
 

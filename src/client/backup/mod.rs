@@ -10,7 +10,7 @@ mod completeness;
 mod merger;
 mod shards;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,14 +85,20 @@ impl Client {
     /// [`Failure::NotCovered`] if a full backup lacks such a majority, [`Failure::Unavailable`] if it lacks a
     /// transactional bucket, or the error of a named node that fails.
     pub async fn backup(&self, nodes: &[NodeId]) -> Result<Backup, ClientError> {
-        self.start_backup(nodes, &[], false).await
+        self.start_backup(nodes, &[], false, None).await
     }
 
     /// Like [`Client::backup`], but saves what is left while a loss awaits acceptance, or if a shard cannot be
     /// repaired. The caller must check [`Backup::is_complete`]. The `failed` nodes count as unreachable.
     #[doc(hidden)]
     pub async fn backup_despite_loss(&self, nodes: &[NodeId], failed: &[NodeId]) -> Result<Backup, ClientError> {
-        self.start_backup(nodes, failed, true).await
+        self.start_backup(nodes, failed, true, None).await
+    }
+
+    /// Like [`Client::backup_despite_loss`], but leaves out the transactional buckets other than these.
+    #[doc(hidden)]
+    pub async fn backup_of(&self, buckets: Option<&BTreeSet<Bytes>>) -> Result<Backup, ClientError> {
+        self.start_backup(&[], &[], true, buckets).await
     }
 
     async fn start_backup(
@@ -100,6 +106,7 @@ impl Client {
         nodes: &[NodeId],
         failed: &[NodeId],
         tolerates_loss: bool,
+        buckets: Option<&BTreeSet<Bytes>>,
     ) -> Result<Backup, ClientError> {
         // The cached ring may lack a new transactional bucket.
         let mut report = match self.inspect_any(Inspect::Ring).await? {
@@ -107,7 +114,7 @@ impl Client {
             _ => self.ring(),
         };
         loop {
-            let mut backup = self.take_snapshots(report, nodes, failed, tolerates_loss).await?;
+            let mut backup = self.take_snapshots(report, nodes, failed, tolerates_loss, buckets).await?;
             let Some(newer) = backup.ring_with_newer_buckets().await.transpose() else { return Ok(backup) };
             backup.release().await;
             report = newer?;
@@ -120,6 +127,7 @@ impl Client {
         nodes: &[NodeId],
         failed: &[NodeId],
         tolerates_loss: bool,
+        buckets: Option<&BTreeSet<Bytes>>,
     ) -> Result<Backup, ClientError> {
         let ring = &report.ring;
         let transactional = Vec::from_iter(report.buckets.iter().filter(|(_, bucket)| bucket.is_transactional()));
@@ -175,7 +183,7 @@ impl Client {
         }
         let mut routes = if transactional.is_empty() { ShardRoutes::new() } else { self.shard_routes().await };
         for (name, _) in transactional {
-            if failure.is_none() {
+            if failure.is_none() && buckets.is_none_or(|buckets| buckets.contains(name.as_bytes())) {
                 let shards = routes.remove(name).unwrap_or_else(|| vec![only_shard(ring, name)]);
                 failure = backup.add_transactional(name, shards, nodes.is_empty()).await.err();
             }
@@ -187,7 +195,7 @@ impl Client {
 
     /// Restores an object from a backup by merging it into the key's current state. It replaces only the versions that
     /// it had already replaced, and repeating the call is safe. `held_ms` is the Unix time of the backup in
-    /// milliseconds.
+    /// milliseconds. A transactional bucket keeps a value that it already has, and then reports two `siblings`.
     ///
     /// # Errors
     /// [`Failure::Outdated`] if the backup is so old that restoring it could resurrect deleted keys. `held_ms: None`

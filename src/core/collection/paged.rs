@@ -95,19 +95,20 @@ impl PagedCollection {
         std::iter::from_fn(move || read().transpose())
     }
 
-    /// The entries of a backup that would restore the collection.
+    /// The entries of a backup that would restore the collection. [`Segment`] describes `replaces` and `since`.
     pub fn segments(
         &self,
         expires_ms: Option<u64>,
         replaces: bool,
+        since: Option<Bytes>,
     ) -> PageResult<impl Iterator<Item = PageResult<Bytes>>> {
         let mut collection = self.open()?;
         let expires_ms = collection.stored_expiry(expires_ms);
         let root = Value { bytes: collection.encode(), metadata: None, written_ms: 0, expires_ms };
         let (mut next, key) = (Some(PageCursor::start(&root.bytes)?), Key::bare(""));
+        let empty = Segment { root, offset: 0, pages: vec![], replaces, since };
         Ok(std::iter::from_fn(move || {
-            let segment =
-                Segment::read(root.clone(), replaces, next.as_mut()?, PART_BYTES, &|slot| self.pages.page(&key, slot));
+            let segment = empty.clone().filled(next.as_mut()?, PART_BYTES, &|slot| self.pages.page(&key, slot));
             next.take_if(|cursor| cursor.is_done());
             Some(segment)
         }))

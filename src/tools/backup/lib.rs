@@ -9,7 +9,7 @@
 
 pub mod codec;
 mod compat;
-mod differential;
+pub mod differential;
 pub mod folder;
 pub mod gap;
 mod history;
@@ -19,7 +19,7 @@ pub mod losses;
 pub mod manifest;
 pub mod memory;
 pub mod metadata;
-mod objects;
+pub mod objects;
 mod parts;
 pub mod place;
 pub mod records;

@@ -59,6 +59,9 @@ pub struct Manifest {
     pub nodes: Vec<NodeSnapshot>,
     /// Members that did not respond.
     pub missing: Vec<NodeId>,
+    /// Whether it was taken with `--node`, and so may lack the keys of other nodes. `None` if that was not recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_chosen_nodes: Option<bool>,
     /// Buckets that had their own properties.
     #[serde(flatten, serialize_with = "ManifestBuckets::write", deserialize_with = "ManifestBuckets::read")]
     pub buckets: BucketMap,

@@ -22,7 +22,16 @@ use crate::stored::{Reader, StoredBackup};
 pub struct Snapshot {
     source: Source,
     partitions: u32,
+    /// Decides what has expired.
     pub now_ms: u64,
+    /// The wanted keys so far that were left out for that reason.
+    pub expired: u64,
+    decoder: Decoder,
+}
+
+/// Turns the entries of a backup into values.
+#[derive(Default)]
+pub struct Decoder {
     /// The segments of the current key so far.
     partial: Option<(PageCursor, Arc<PageFile>)>,
 }
@@ -48,7 +57,7 @@ impl Snapshot {
         Box::pin(async move {
             let backup = client.backup_despite_loss(&[], &[]).await?;
             let partitions = backup.partitions();
-            Ok(Snapshot { source: Source::Cluster(backup.into()), partitions, now_ms: now_ms(), partial: None })
+            Ok(Snapshot::new(Source::Cluster(backup.into()), partitions))
         })
     }
 
@@ -56,7 +65,11 @@ impl Snapshot {
     pub async fn open(backup: &StoredBackup, matters: fn(&Gap) -> bool) -> Result<Snapshot, CliError> {
         let gaps = backup.manifest.gaps.iter().filter(|gap| matters(gap)).cloned().collect();
         let source = Source::Folder { path: backup.path.clone(), objects: backup.objects().await?, gaps };
-        Ok(Snapshot { source, partitions: backup.manifest.partitions, now_ms: now_ms(), partial: None })
+        Ok(Snapshot::new(source, backup.manifest.partitions))
+    }
+
+    fn new(source: Source, partitions: u32) -> Snapshot {
+        Snapshot { source, partitions, now_ms: now_ms(), expired: 0, decoder: Decoder::default() }
     }
 
     /// See [`Backup::shrink_pages_of`].
@@ -73,9 +86,10 @@ impl Snapshot {
             let partitions_done = objects.last().map_or(0, |(key, _)| key.token().partition(self.partitions).0.into());
             let mut items = vec![];
             for (key, entry) in objects.into_iter().filter(|(key, _)| wants(key)) {
-                let unreadable = |error| CliError::Usage(format!("{}: {error}", key_names::show(&key)));
-                let stored = self.decode(&entry).map_err(unreadable)?;
-                items.extend(stored.map(|stored| (key, stored)));
+                match self.decoder.decode(&key, &entry, self.now_ms)? {
+                    Some(stored) => items.push((key, stored)),
+                    None => self.expired += u64::from(has_expired(&entry, self.now_ms)),
+                }
             }
             Ok(Some(Page { items, partitions_done, partitions: self.partitions }))
         })
@@ -93,15 +107,31 @@ impl Snapshot {
         };
         result.map_err(CliError::Runtime)
     }
+}
 
+/// Whether an entry ends a key that has values, and all their deadlines have passed.
+pub fn has_expired(entry: &Bytes, now_ms: u64) -> bool {
+    if Segment::is_segment(entry) {
+        let is_expired = |segment: Segment| segment.root.expires_ms.is_some_and(|at_ms| at_ms <= now_ms);
+        return Segment::ends_key(entry) && Segment::decode(entry).is_some_and(is_expired);
+    }
+    Object::decode(entry).is_ok_and(|object| object.is_deleted(now_ms) && !object.is_deleted(0))
+}
+
+impl Decoder {
     /// `None` if the key is deleted or expired, or has further segments.
-    fn decode(&mut self, entry: &Bytes) -> PageResult<Option<Stored>> {
+    pub fn decode(&mut self, key: &Key, entry: &Bytes, now_ms: u64) -> Result<Option<Stored>, CliError> {
+        self.decode_entry(entry, now_ms).map_err(|error| CliError::Usage(format!("{}: {error}", key_names::show(key))))
+    }
+
+    fn decode_entry(&mut self, entry: &Bytes, now_ms: u64) -> PageResult<Option<Stored>> {
         let Some(Segment { root, offset, pages, .. }) = Segment::decode(entry) else {
-            let values = Value::all(&Object::decode(entry).map_err(|_| PageError::Corrupt)?, self.now_ms);
-            let values = values.into_iter().map(|value| self.decode_value(value)).collect::<PageResult<Vec<_>>>()?;
+            let values = Value::all(&Object::decode(entry).map_err(|_| PageError::Corrupt)?, now_ms);
+            let values =
+                values.into_iter().map(|value| Decoder::decode_value(value, now_ms)).collect::<PageResult<Vec<_>>>()?;
             return Ok((!values.is_empty()).then_some(Stored::Values(values)));
         };
-        if root.expires_ms.is_some_and(|at_ms| at_ms <= self.now_ms) {
+        if root.expires_ms.is_some_and(|at_ms| at_ms <= now_ms) {
             return Ok(None);
         }
         // The backup of a damaged shard can have only the first segments of the previous collection.
@@ -119,7 +149,7 @@ impl Snapshot {
         Ok(Some(Stored::Large { collection, written_ms: root.written_ms, expires_ms }))
     }
 
-    fn decode_value(&self, value: Value) -> PageResult<TypedValue> {
+    fn decode_value(value: Value, now_ms: u64) -> PageResult<TypedValue> {
         if !is_marker(value.metadata.as_ref()) {
             return Ok(TypedValue::String(value));
         }
@@ -127,7 +157,7 @@ impl Snapshot {
         let collection = Collection::from_whole(&Bytes::copy_from_slice(&value.bytes))?;
         let written_ms = value.written_ms;
         let expires_ms = collection.own_expiry(value.expires_ms);
-        let contents = Some(AnyContents::of(&collection, self.now_ms)?);
+        let contents = Some(AnyContents::of(&collection, now_ms)?);
         Ok(TypedValue::Collection { contents, written_ms, expires_ms })
     }
 }

@@ -49,6 +49,7 @@ impl Source {
         }
         let mut manifest = Manifest::begin(&snapshots, &client.ring().cluster, buckets);
         manifest.losses = losses;
+        manifest.has_chosen_nodes = Some(!nodes.is_empty());
         for (name, bucket) in snapshots.buckets() {
             if bucket.transactions && !manifest.buckets.get(&name).is_some_and(|known| known.transactions) {
                 manifest.add_gap(Gap::in_metadata(format!("they were read from a node without bucket {name}")));

@@ -1,29 +1,25 @@
-//! `kv-cli restore`: merges a backup into a cluster, or copies one of its buckets.
+//! `kv-cli restore`: merges a backup into a cluster, rewinds the cluster to it, or copies one of its buckets.
 
 mod checks;
+mod merge;
+mod metadata;
+mod replace;
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kv_admin::{EvictionCheck, Tree};
 use kv_archive::recovery::Recovered;
-use kv_backup::manifest::Manifest;
-use kv_backup::metadata::Metadata;
 use kv_backup::place::Place;
-use kv_backup::restore::buckets::{self, read_target};
-use kv_backup::restore::{Names, Policy, Report, indexes, limits, metadata, objects, refusal};
+use kv_backup::restore::{Names, indexes, refusal};
 use kv_backup::stored::StoredBackup;
-use kv_cli_runtime::{CliError, Exit, Interrupt, MAX_IN_FLIGHT, Name, Progress, count, is_transient, note, quoted};
-use kv_client::{Client, ClientError, Failure};
-use kv_coordination::registry::{CLUSTER, ClusterRecord};
-use kv_core::compat::decode_buckets;
+use kv_cli_runtime::{CliError, Exit, Interrupt, MAX_IN_FLIGHT, Name, count, is_transient, note, quoted};
+use kv_client::{ClientError, Failure};
 use kv_import::bucket_restore::{BucketRestore, Totals};
 use kv_import::scheduler::Scheduler;
 use kv_import::tally::Tally;
 use kv_import::writer::WriteOptions;
 use serde_json::json;
 
-use self::checks::check_buckets;
 use crate::connection::ConnectOptions;
 use crate::databases::note_if_mistaken;
 use crate::options::{KeyOption, TimeOptions, name, path};
@@ -39,30 +35,34 @@ Later changes stay in effect: writes and deletes, `bucket set`, and changes to u
 restored only into a new cluster, and only once. A note lists what was left different from the backup.
 
 Transactional buckets are the exception: they keep no record of deletes, so keys deleted since the backup return, such \
-as finished jobs. Stop their applications first. The exit code is 2 if a bucket evicts keys during the restore, \
-or if the backup is incomplete.
+as finished jobs. Stop their applications first. If they have other values under the backup's keys, the restore needs \
+--replace or --skip-existing. The exit code is 2 if a bucket evicts keys meanwhile, or if the backup is incomplete.
 
 Nothing is restored if a bucket would discard the backup's siblings, or if the backup is older than the tombstone \
 grace period (reap.grace, one day by default) and could resurrect deleted keys. A new cluster accepts a backup of any \
 age.
 
---bucket instead copies one bucket as new writes, whatever the backup's age, and never replaces a key. That undoes a \
-FLUSHDB. To recover values that were overwritten, import them:
-  kv-cli export --backup monday --bucket carts --prefix ann | kv-cli import -
+--replace instead makes the keys equal to the backup, whatever its age: it changes, restores and deletes only those \
+that differ, after showing them and asking. --bucket and --prefix narrow it. A key that an application writes after \
+the comparison is left alone, and the exit code is then 2.
+
+Without --replace, --bucket copies one bucket as new writes, whatever the backup's age, and never replaces a key.
 
 --at and --before-flush read the archive that `kv-cli backup --follow` has written. They first replay it in a \
 temporary directory, which needs about three times the size of the data; TMPDIR selects it.
 
 Examples:
   kv-cli restore monday
-  kv-cli restore shop --before-flush       undo the last FLUSHDB or FLUSHALL
+  kv-cli restore shop --before-flush --replace    undo the last FLUSHDB or FLUSHALL
+  kv-cli restore shop --at 14:05 --replace --bucket db0 --prefix cart:
+  kv-cli restore monday --replace --dry-run       list the keys that differ
   kv-cli restore shop --at '10m ago' --bucket db1 --into db9
   kv-cli restore s3://backups/shop --key-file backup.key
   kv-cli restore monday --bucket db1 --into db9
-  kv-cli restore monday --check            verify the backup without restoring it
-  kv-cli restore monday --data-only        for a test cluster with its own users";
+  kv-cli restore monday --check                   verify the backup without restoring it
+  kv-cli restore monday --data-only               for a test cluster with its own users";
 
-/// Merge a backup into the cluster
+/// Merge a backup into the cluster, or rewind the cluster to it
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct Restore {
@@ -73,15 +73,28 @@ pub struct Restore {
     key: KeyOption,
     #[command(flatten)]
     time: TimeOptions,
-    /// Copy only this bucket, as new writes into an empty bucket
+    /// Make the keys equal to the backup: change, restore and delete those that differ
+    #[arg(long, conflicts_with_all = ["check", "skip_existing", "force"])]
+    replace: bool,
+    /// With --replace, only the keys with this prefix
+    #[arg(long, requires = "replace", conflicts_with_all = WHOLE_BACKUP_OPTIONS, value_parser = name())]
+    #[arg(conflicts_with = "skip_existing")]
+    prefix: Option<Name>,
+    /// With --replace, list the keys that differ and write nothing
+    #[arg(long, requires = "replace", conflicts_with_all = ["check", "skip_existing", "force"])]
+    dry_run: bool,
+    /// With --replace, do not ask for confirmation
+    #[arg(long, short, requires = "replace")]
+    yes: bool,
+    /// Only this bucket; without --replace, copy it as new writes into an empty bucket
     #[arg(long, conflicts_with_all = &WHOLE_BACKUP_OPTIONS[1..], value_parser = name())]
     bucket: Option<Name>,
     /// The bucket that receives the keys [default: the same as --bucket]
     #[arg(long, value_name = "BUCKET", requires = "bucket", conflicts_with_all = WHOLE_BACKUP_OPTIONS)]
     #[arg(value_parser = name())]
     into: Option<Name>,
-    /// Allow that bucket to have keys, and leave them unchanged
-    #[arg(long, requires = "bucket", conflicts_with_all = WHOLE_BACKUP_OPTIONS)]
+    /// Keep the values that a transactional bucket, or the target of --bucket, already has
+    #[arg(long, conflicts_with = "check")]
     skip_existing: bool,
     /// Only verify that the whole backup is readable
     #[arg(long)]
@@ -98,7 +111,7 @@ pub struct Restore {
     /// Restore even if deleted keys could be resurrected
     #[arg(long, conflicts_with = "check")]
     force: bool,
-    /// Maximum concurrent merges; reduced automatically when the cluster is slow
+    /// Maximum concurrent writes; reduced automatically when the cluster is slow
     #[arg(long, value_name = "KEYS", default_value_t = MAX_IN_FLIGHT)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=4096))]
     concurrency: u16,
@@ -130,81 +143,14 @@ impl Restore {
         connection: ConnectOptions,
         output: &mut Output,
     ) -> Result<Exit, CliError> {
-        let at_ms = recovered.map(|recovered| recovered.time_ms);
-        if let Some(source) = self.bucket.as_ref().filter(|_| !self.check) {
-            return self.restore_bucket(backup, at_ms, source, &connection, output).await;
-        }
-        let manifest = &backup.manifest;
-        let mut reader = backup.objects().await?;
-        let metadata = if self.data_only { None } else { backup.metadata().await? };
-        metadata.iter().for_each(Metadata::warn_if_incomplete);
-        let client = if self.check { None } else { Some(connection.connect(None).await?) };
-        let mut interrupt = Interrupt::listen()?;
-        let advised = |error| self.advised(error, &self.time.as_arguments(recovered), &connection.as_arguments(None));
-        let mut report = Report::default();
-        let mut target = None;
-        if let Some(client) = client {
-            let held_ms = if self.force { None } else { Some(held_ms(&client, manifest).await) };
-            let restored = self.restore_metadata(&client, backup, metadata.as_ref(), held_ms, &mut interrupt).await;
-            report = restored.map_err(advised)?;
-            note_kept(&report.kept);
-            let evictions = EvictionCheck::start(&client).await;
-            target = Some(objects::Target {
-                client,
-                held_ms,
-                concurrency: self.concurrency,
-                evictions,
-                existing: Default::default(),
-            });
-        }
-        let mut progress = Progress::of_bytes(Some(manifest.bytes));
-        let merged = objects::merge(&mut reader, &mut target, &mut progress, &mut interrupt).await;
-        progress.end();
-        let (keys, bytes) =
-            merged.inspect_err(|_| note(format_args!("note: stopped after {progress}"))).map_err(advised)?;
-        // Missing keys matter more than a missing index, so the checks of the keys come first.
-        let mut indexed = Ok(());
-        if let Some((target, metadata)) = target.as_ref().zip(metadata) {
-            for (bucket, definitions) in &metadata.indexes {
-                let restore = indexes::restore(&target.client, bucket, definitions, self.overwrite_metadata);
-                match interrupt.cancels(restore).await {
-                    Ok(names) => report.restored.indexes.extend(names),
-                    Err(error @ CliError::Interrupted(_)) => return Err(advised(error)),
-                    Err(error) => indexed = indexed.and(Err(advised(error))),
-                }
+        match &self.bucket {
+            _ if self.replace => Box::pin(self.replace(backup, recovered, &connection, output)).await,
+            Some(source) if !self.check => {
+                let at_ms = recovered.map(|recovered| recovered.time_ms);
+                self.restore_bucket(backup, at_ms, source, &connection, output).await
             }
+            _ => self.merge(backup, recovered, &connection, output).await,
         }
-        let is_complete = manifest.is_complete() && indexed.is_ok();
-        let is_intact = reader.damage().is_none();
-        let unchanged_keys = target.as_ref().map_or(0, |target| target.existing.count());
-        if output.is_json() {
-            output.json(&json!({
-                "folder": backup.path.to_string_lossy(), "manifest": manifest, "keys": keys,
-                "merged": !self.check, "intact": is_intact, "restored": report.restored, "kept": report.kept,
-                "complete": is_complete, "unchanged_keys": unchanged_keys, "at_ms": at_ms,
-            }));
-        } else {
-            self.print(manifest, &report.restored, is_intact && is_complete, &progress, output);
-            if unchanged_keys > 0 {
-                output.line(format_args!(
-                    "left unchanged: {} that a transactional bucket already had. To replace them, restore into an \
-                     empty bucket",
-                    count(unchanged_keys, "key")
-                ));
-            }
-        }
-        let evicted = match target {
-            Some(mut target) => target.evictions.finish().await,
-            None => None,
-        };
-        let Some(damage) = reader.damage() else {
-            backup.check_complete(|gap| gap.affects_keys() || !self.data_only)?;
-            return indexed.map(|()| evicted.unwrap_or(Exit::Done));
-        };
-        let unreadable = manifest.bytes.saturating_sub(bytes);
-        let lost = manifest.keys.saturating_sub(keys);
-        let what = format!("{unreadable} bytes are unreadable and {lost} of {} keys are missing", manifest.keys);
-        Err(CliError::file(&self.folder, format!("the backup is corrupt or truncated: {what}; {damage}")))
     }
 
     async fn restore_bucket(
@@ -260,63 +206,14 @@ impl Restore {
         } else {
             let skipped = if existing > 0 { format!(", {existing} already present") } else { String::new() };
             output.line(format_args!("restored {} into bucket {target}{skipped}", count(restored, "key")));
+            print_expired(expired, output);
         }
         let evicted = scheduler.evictions.finish().await;
         complete.map(|()| evicted.unwrap_or(Exit::Done))
     }
 
-    /// Runs the checks, then restores everything but the keys.
-    async fn restore_metadata(
-        &self,
-        client: &Client,
-        backup: &StoredBackup,
-        metadata: Option<&Metadata>,
-        held_ms: Option<u64>,
-        interrupt: &mut Interrupt,
-    ) -> Result<Report, CliError> {
-        let manifest = &backup.manifest;
-        let tree = Tree { client, sync: true };
-        let mut report = Report::default();
-        if manifest.keys > 0 {
-            objects::check_age(client, held_ms).await?;
-            interrupt.cancels(limits::check_names(client, backup)).await?;
-        }
-        let (cluster, current) = match read_target(tree).await {
-            Ok(target) => target,
-            // Keys can be restored without the coordination service.
-            Err(error)
-                if error.exit() == Exit::QuorumNotMet && (self.data_only || has_source_store(client, manifest)) =>
-            {
-                note(format_args!("note: restoring only keys: {error}"));
-                check_buckets(backup, decode_buckets(&client.ring().buckets), self.drop_siblings, interrupt).await?;
-                return Ok(report);
-            }
-            Err(error) => return Err(error),
-        };
-        let policy = match self.overwrite_metadata {
-            true => Policy::Overwrite,
-            false if cluster.id == manifest.cluster_id => Policy::Keep,
-            false => Policy::Fill,
-        };
-        if let Some(metadata) = metadata {
-            metadata::check(client, metadata, policy).await?;
-        }
-        let mut plan = buckets::Plan::default();
-        if !self.data_only {
-            plan = current.plan(client, backup, policy, interrupt).await?;
-        } else if policy != Policy::Keep {
-            current.plan_database_zero(&mut plan, client, backup, interrupt).await?;
-        }
-        check_buckets(backup, current.after(&plan), self.drop_siblings, interrupt).await?;
-        plan.apply(client, &current, &mut report, interrupt).await?;
-        match metadata {
-            Some(metadata) => {
-                metadata::restore(tree, cluster.id, manifest, metadata, policy, &mut report, interrupt).await?
-            }
-            None if self.data_only || policy == Policy::Keep => {}
-            None => note("warning: this backup does not include users or znodes; recreate any that the cluster had"),
-        }
-        Ok(report)
+    fn place_arguments(&self) -> String {
+        quoted(self.folder.display().to_string()) + &self.key.as_argument()
     }
 
     /// `time` and `cluster` hold the options to repeat in suggested commands.
@@ -325,11 +222,11 @@ impl Restore {
             CliError::Client(error) if !error.is_denied() => error,
             other => return other,
         };
-        let folder = quoted(self.folder.display().to_string()) + &self.key.as_argument() + time;
+        let folder = self.place_arguments() + time;
         let advice = match &error {
             ClientError::Failure(Failure::Outdated { .. }) => format!(
                 "To restore anyway: kv-cli restore {folder} --force{cluster}\nTo import values as new writes: kv-cli \
-                 export --backup {folder} | kv-cli import -{cluster}"
+                 export --backup {folder} | kv-cli import -{cluster}\nTo discard all later changes, add --replace."
             ),
             error if is_transient(error) => {
                 format!("The restore is incomplete. Check `kv-cli{cluster} cluster status`, then run it again.")
@@ -337,25 +234,6 @@ impl Restore {
             _ => "The restore is incomplete. Fix the error, then run it again.".into(),
         };
         CliError::Advised { error, advice }
-    }
-
-    fn print(&self, manifest: &Manifest, restored: &Names, is_intact: bool, progress: &Progress, output: &mut Output) {
-        let verb = match (self.check, is_intact) {
-            (true, true) => "verified",
-            (true, false) => "readable",
-            (false, _) => "merged",
-        };
-        output.line(format_args!("{verb}: {progress}"));
-        let [buckets, users, znodes] = [&restored.buckets, &restored.users, &restored.znodes].map(Vec::len);
-        if self.check && !self.data_only {
-            output.line(format_args!("metadata: {}", manifest.describe_metadata()));
-        } else if buckets + users + znodes > 0 {
-            let counts = [count(buckets, "bucket"), count(users, "user"), count(znodes, "znode")];
-            output.line(format_args!("restored: {}", counts.join(", ")));
-        }
-        if !restored.indexes.is_empty() {
-            output.line(format_args!("restored: {}", count(restored.indexes.len(), "index definition")));
-        }
     }
 }
 
@@ -367,30 +245,22 @@ async fn note_archive(path: &Path) {
     }
 }
 
-fn note_kept(Names { buckets, users, znodes, .. }: &Names) {
-    const NAMED_MAX: usize = 20;
-    let kinds = [("buckets", buckets), ("users", users), ("znodes", znodes)];
-    for (kind, names) in kinds.iter().filter(|(_, names)| !names.is_empty()) {
-        let (named, others) = names.split_at(names.len().min(NAMED_MAX));
-        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        note(format_args!(
-            "note: {kind} that differ from the backup and were not restored: {}{more}",
-            named.join(", ")
+fn print_restored(restored: &Names, output: &mut Output) {
+    let [buckets, users, znodes] = [&restored.buckets, &restored.users, &restored.znodes].map(Vec::len);
+    if buckets + users + znodes > 0 {
+        let counts = [count(buckets, "bucket"), count(users, "user"), count(znodes, "znode")];
+        output.line(format_args!("restored: {}", counts.join(", ")));
+    }
+    if !restored.indexes.is_empty() {
+        output.line(format_args!("restored: {}", count(restored.indexes.len(), "index definition")));
+    }
+}
+
+fn print_expired(keys: u64, output: &mut Output) {
+    if keys > 0 {
+        output.line(format_args!(
+            "not restored: {} that expired; `kv-cli export --backup` shows them",
+            count(keys, "key")
         ));
     }
-    if kinds.iter().any(|(_, names)| !names.is_empty()) {
-        note("To undo these changes, including any revocations, restore with --overwrite-metadata.");
-    }
-}
-
-/// Recognizes the backup's own cluster without the coordination service.
-fn has_source_store(client: &Client, manifest: &Manifest) -> bool {
-    client.ring().ring.members().iter().any(|member| manifest.nodes.iter().any(|node| node.store == member.store))
-}
-
-/// Returns the time from which the backup's age is measured. A cluster has no deletes from before its creation, so that
-/// time is used if it is later and the coordination service reports it.
-async fn held_ms(client: &Client, manifest: &Manifest) -> u64 {
-    let cluster = Tree { client, sync: false }.read::<ClusterRecord>(CLUSTER).await;
-    manifest.taken_ms.max(cluster.ok().flatten().map_or(0, |cluster| cluster.value.made_ms))
 }

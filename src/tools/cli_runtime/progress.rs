@@ -32,6 +32,10 @@ impl Progress {
         Progress::new(ProgressBar::new(total), "{wide_bar} {percent}%, {msg}, {eta} left")
     }
 
+    pub fn of_comparison() -> Progress {
+        Progress::new(ProgressBar::new(0), "comparing {wide_bar} {percent}%, {eta} left")
+    }
+
     /// `total` is `None` for a stream of unknown length.
     pub fn of_bytes(total: Option<u64>) -> Progress {
         match total {
@@ -64,6 +68,11 @@ impl Progress {
     pub fn count_key(&mut self) {
         self.bar.inc(1);
         self.add(1, 0);
+    }
+
+    /// For keys that were read but have not been written.
+    pub fn discount_keys(&mut self, keys: u64) {
+        self.keys = self.keys.saturating_sub(keys);
     }
 
     pub fn count_bytes(&mut self, bytes: u64) {

@@ -7,19 +7,19 @@ use bytes::Bytes;
 use kv_admin::Tree;
 use kv_admin::buckets::is_empty;
 use kv_backup::restore::buckets::read_target;
-use kv_backup::restore::limits::{RefusedKeys, read_limits, require};
-use kv_backup::restore::size_limit::SizeLimit;
+use kv_backup::restore::limits::{RefusedKeys, read_limits};
+use kv_backup::restore::size_limit::without_size_limits;
 use kv_backup::restore::{Report, refusal};
 use kv_backup::retry::with_retries;
 use kv_backup::snapshot::{Snapshot, Stored};
 use kv_backup::stored::StoredBackup;
 use kv_cli_runtime::{CliError, CliFuture, Interrupt, Name, Progress, is_transient, note};
-use kv_client::{Client, TypedValue};
-use kv_core::bucket::{BucketSettings, Buckets, Conflict};
+use kv_client::Client;
+use kv_core::bucket::{BucketSettings, Buckets};
 use kv_core::key::Key;
-use kv_core::limits::Limits;
 
 use crate::entry::{Data, Entry, Value, from_stored};
+use crate::restorable::{Rules, keep_storable};
 use crate::scheduler::Scheduler;
 use crate::tally::Tally;
 use crate::writer;
@@ -48,24 +48,10 @@ impl BucketRestore<'_> {
         interrupt: &mut Interrupt,
     ) -> Result<Totals, CliError> {
         let client = scheduler.client.clone();
-        let limit = match self.target.as_text() {
-            Some(bucket) => SizeLimit::save(&client, bucket, settings).await?,
-            None => None,
-        };
-        let copy = async {
-            if let Some(limit) = &limit {
-                limit.suspend(interrupt).await?;
-            }
-            self.copy_until_interrupted(settings, keys, scheduler, interrupt).await
-        };
-        let copied = copy.await;
-        if let Some(limit) = &limit {
-            let reinstated = limit.reinstate(interrupt).await;
-            if copied.is_ok() {
-                reinstated?;
-            }
-        }
-        copied
+        let bucket = (self.target.clone().into(), settings.clone());
+        let copy =
+            async |interrupt: &mut Interrupt| self.copy_until_interrupted(settings, keys, scheduler, interrupt).await;
+        without_size_limits(&client, &[bucket], interrupt, copy).await
     }
 
     /// Changes nothing until all checks pass. Returns the target's properties and the number of keys.
@@ -74,7 +60,8 @@ impl BucketRestore<'_> {
         let is_empty = interrupt.cancels(is_empty(client, target.as_ref())).await?;
         if !is_empty && !self.skip_existing {
             return Err(refusal(format!(
-                "bucket {target} is not empty. Choose another with --into, or add --skip-existing to keep its keys."
+                "bucket {target} is not empty. Add --replace to make it equal to the backup, --skip-existing to keep \
+                 its keys and add the missing ones, or choose another bucket with --into."
             )));
         }
         let original = Buckets::resolve(backup.manifest.buckets.clone()).settings(source.as_ref()).clone();
@@ -96,12 +83,13 @@ impl BucketRestore<'_> {
     fn check<'a>(&'a self, client: &'a Client, settings: &'a BucketSettings) -> CliFuture<'a, u64> {
         Box::pin(async move {
             let limits = read_limits(client, settings.transactions).await?;
+            let rules = Rules { settings, limits: limits.as_ref(), drop_siblings: self.drop_siblings };
             let mut snapshot = self.open().await?;
             let mut keys = 0;
             while let Some(page) = snapshot.next_page(&|key| key.bucket == self.source.as_ref()).await? {
                 keys += page.items.len() as u64;
                 for (key, stored) in page.items {
-                    let Err(reason) = self.check_key(&key, stored, settings, limits.as_ref()) else { continue };
+                    let Err(reason) = rules.fit(&key, &mut from_stored(stored)) else { continue };
                     // A key that exists is not written.
                     let read = client.get(&key.name).bucket(self.target).without_elements().await;
                     if !read.is_ok_and(|read| !read.values.is_empty()) {
@@ -109,35 +97,11 @@ impl BucketRestore<'_> {
                     }
                 }
             }
-            if keys > 0 { Ok(keys) } else { Err(refusal(format!("the backup has no keys in bucket {}", self.source))) }
+            match (keys, snapshot.expired) {
+                (0, 0) => Err(refusal(format!("the backup has no keys in bucket {}", self.source))),
+                _ => Ok(keys),
+            }
         })
-    }
-
-    fn check_key(
-        &self,
-        key: &Key,
-        stored: Stored,
-        settings: &BucketSettings,
-        limits: Option<&Limits>,
-    ) -> Result<(), String> {
-        let target = self.target;
-        match &stored {
-            Stored::Large { .. } if !settings.transactions => {
-                Err(format!("is too large for the ordinary bucket {target}. Choose another with --into."))
-            }
-            Stored::Values(values) if !self.drop_siblings && storable(values, settings) < values.len() => Err(format!(
-                "has siblings that cannot be written to bucket {target}. To keep only the newest, add --drop-siblings."
-            )),
-            _ => {
-                let Some(limits) = limits else { return Ok(()) };
-                let entry = Entry { line: 0, key: key.clone(), values: values_of(stored, settings) };
-                check_write(&entry, limits, settings.transactions).map_err(|reason| {
-                    format!(
-                        "{reason} in bucket {target}. Raise it on every node, or choose another bucket with --into."
-                    )
-                })
-            }
-        }
     }
 
     /// An incomplete backup is reported after its keys have been restored.
@@ -186,6 +150,7 @@ impl BucketRestore<'_> {
             while !scheduler.is_done() {
                 totals.finish_one(scheduler, progress).await?;
             }
+            totals.tally.expired += snapshot.expired;
             Ok(totals)
         })
     }
@@ -211,48 +176,15 @@ impl Totals {
     }
 }
 
-/// How many of a key's siblings can be written to a bucket.
-fn storable(values: &[TypedValue], bucket: &BucketSettings) -> usize {
-    let keeps_siblings = !bucket.transactions && bucket.conflict != Conflict::Lww;
-    if keeps_siblings && values.iter().all(|value| matches!(value, TypedValue::String(_))) { values.len() } else { 1 }
-}
-
 /// Strings are copied, so that a pending write does not keep a whole part of the backup in memory.
-fn values_of(mut stored: Stored, bucket: &BucketSettings) -> Vec<Value> {
-    if let Stored::Values(values) = &mut stored {
-        values.truncate(storable(values, bucket));
-        for value in values {
-            if let TypedValue::String(value) = value {
-                value.bytes = Bytes::copy_from_slice(&value.bytes);
-                value.metadata = value.metadata.as_deref().map(Bytes::copy_from_slice);
-            }
+fn values_of(stored: Stored, bucket: &BucketSettings) -> Vec<Value> {
+    let mut values = from_stored(stored);
+    keep_storable(&mut values, bucket);
+    for value in &mut values {
+        if let Data::String { bytes, metadata } = &mut value.data {
+            *bytes = Bytes::copy_from_slice(bytes);
+            *metadata = metadata.as_deref().map(Bytes::copy_from_slice);
         }
     }
-    from_stored(stored)
-}
-
-/// Checks an entry that becomes a new write. The error continues a sentence that starts with its key.
-fn check_write(entry: &Entry, limits: &Limits, is_transactional: bool) -> Result<(), String> {
-    require("key_bytes_max", entry.key.name.len(), limits.key_bytes_max)?;
-    require("siblings_max", entry.values.len(), limits.siblings_max)?;
-    let mut object_bytes = 0;
-    for value in &entry.values {
-        match &value.data {
-            Data::String { bytes, metadata } => {
-                let metadata_bytes = metadata.as_ref().map_or(0, |metadata| metadata.len());
-                require("value_bytes_max", bytes.len(), limits.value_bytes_max)?;
-                require("metadata_bytes_max", metadata_bytes, limits.metadata_bytes_max)?;
-                object_bytes += bytes.len() + metadata_bytes;
-            }
-            Data::Collection(contents) => {
-                require("value_bytes_max", contents.longest_string(), limits.value_bytes_max)?;
-                if !is_transactional {
-                    object_bytes += contents.to_collection().map_err(|error| format!("is malformed: {error}"))?.bytes();
-                }
-            }
-            // Its segments are merged.
-            Data::Large(_) => {}
-        }
-    }
-    require("object_bytes_max", object_bytes, limits.object_bytes_max)
+    values
 }

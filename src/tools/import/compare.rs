@@ -22,6 +22,28 @@ pub fn difference(source: &Value, siblings: &[Value]) -> Option<String> {
     compare(source, siblings).map_or_else(|error| Some(error.to_string()), |reason| reason.map(String::from))
 }
 
+/// Whether two lists of siblings read the same. Values that cannot be read count as different.
+pub fn are_equal(one: &[Value], other: &[Value], now_ms: u64) -> bool {
+    let is_equal = |(left, right): (&Value, &Value)| {
+        // These are written with a TTL in place of a deadline.
+        let may_shift = one.len() > 1 || matches!(left.data, Data::String { metadata: Some(_), .. });
+        let has_same_expiry =
+            left.expires_ms == right.expires_ms || may_shift && is_close(left.expires_ms, right.expires_ms);
+        has_same_expiry && (left.data == right.data || have_same_elements(&left.data, &right.data, now_ms))
+    };
+    one.len() == other.len() && one.iter().zip(other).all(is_equal)
+}
+
+fn have_same_elements(one: &Data, other: &Data, now_ms: u64) -> bool {
+    let is_live = |element: &PageResult<Element>| !matches!(element, Ok((_, Some(at_ms))) if *at_ms <= now_ms);
+    let mut others = elements(other).filter(is_live);
+    let is_next = |element| matches!((element, others.next()), (Ok(element), Some(Ok(other))) if element == other);
+    kind(one).is_some()
+        && kind(one) == kind(other)
+        && elements(one).filter(is_live).all(is_next)
+        && others.next().is_none()
+}
+
 fn compare(source: &Value, siblings: &[Value]) -> PageResult<Option<&'static str>> {
     Ok(match siblings {
         [] if expires_soon(source.expires_ms) => None,

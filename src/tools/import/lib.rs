@@ -3,8 +3,8 @@
 //! [`source`] opens a file. [`json`] imports JSON line by line. An [`rdb`] file and a [`redis`] server each give a
 //! [`dataset`], which is the input of [`check`], [`copy`] and [`verify`]. [`follow`] keeps copying a server's changes,
 //! and [`bucket_restore`] imports one bucket of a backup. All of them write through the [`scheduler`], which runs the
-//! writes concurrently but keeps those of one key in order. [`export`] writes JSON and RDB files, and
-//! [`aof`] loads an append-only file into a new node.
+//! writes concurrently but keeps those of one key in order. [`rewind`] writes the differences between a backup
+//! and a cluster, [`export`] writes JSON and RDB files, and [`aof`] loads an append-only file into a new node.
 
 pub mod aof;
 pub mod bucket_restore;
@@ -22,6 +22,8 @@ pub mod libraries;
 pub mod mapping;
 pub mod rdb;
 pub mod redis;
+mod restorable;
+pub mod rewind;
 pub mod scheduler;
 pub mod size;
 pub mod source;

@@ -9,12 +9,14 @@ use std::time::{Duration, Instant};
 use kv_admin::buckets::transactional;
 use kv_cli_runtime::page_file::{CollectionBuilder, LARGE_BYTES};
 use kv_cli_runtime::{is_transient, now_ms, run_blocking};
-use kv_client::{BlindWrite, Client, ClientError, Failure};
+use kv_client::{BlindWrite, Client, ClientError, Context, Failure};
 use kv_core::backoff::Backoff;
-use kv_core::bucket::Conflict;
+use kv_core::bucket::{Conflict, OnSiblings};
 use kv_core::collection::patch::whole_bytes;
 use kv_core::collection::{AnyContents, PagedCollection};
 use kv_core::key::Key;
+use kv_core::request::{Change, Condition, Edit, Lifetime, Operation};
+use kv_wire::collection::{write_encoded, write_string};
 use tokio::time::sleep;
 
 use crate::entry::{Data, Entry, Value};
@@ -66,6 +68,36 @@ pub async fn write(client: &Client, entry: &Entry, mut options: WriteOptions) ->
     }
 }
 
+/// Makes one attempt to replace or delete a key's values if `condition` holds, and returns whether it has. Only further
+/// siblings are written separately.
+pub async fn write_if(client: &Client, entry: &Entry, condition: Condition) -> Result<bool, ClientError> {
+    let Entry { key, values, .. } = entry;
+    let edit = |change| {
+        let edit = Edit { condition: Condition::Always, change, fetch: false, on_siblings: OnSiblings::Newest };
+        Operation::Edit { key: key.clone(), edit }
+    };
+    let Some((Value { data, expires_ms }, newer)) = values.split_last() else {
+        return client.write_if(edit(Change::Delete), condition).await;
+    };
+    let operation = match (data, *expires_ms) {
+        (Data::String { bytes, metadata: None }, Some(at_ms)) => {
+            write_string(key.clone(), Some(bytes.clone()), Some(at_ms))
+        }
+        (Data::String { bytes, metadata }, _) => {
+            let lifetime = expires_ms.map_or(Lifetime::Unlimited, |at_ms| Lifetime::Ms(at_ms.saturating_sub(now_ms())));
+            edit(Change::Put { value: bytes.clone(), metadata: metadata.clone(), lifetime })
+        }
+        (_, expires_ms) => {
+            let write = CollectionWrite { client, key, expires_ms, condition };
+            return Ok(Box::pin(write.run(data)).await? != Outcome::Skipped);
+        }
+    };
+    if !client.write_if(operation, condition).await? {
+        return Ok(false);
+    }
+    Box::pin(put_siblings(client, key, newer, &None, BlindWrite::Sibling)).await.map(|_| true)
+}
+
 /// A node closes the connection on a request that exceeds its limit, without giving the reason.
 fn with_size_advice(mut error: ClientError, entry: &Entry) -> ClientError {
     if let ClientError::OutcomeUnknown { reason, .. } = &mut error
@@ -86,7 +118,6 @@ async fn replace(client: &Client, entry: &Entry, options: &mut WriteOptions) -> 
         _ => return Box::pin(replace_siblings(client, entry, &mut options.skip_existing)).await,
     };
     let is_transactional = || transactional(client, &key.bucket).is_some();
-    let write = CollectionWrite { client, key, expires_ms, skip_existing };
     match data {
         Data::String { bytes, .. } if options.uses_commands && !skip_existing => {
             if expires_ms.is_none() && (options.is_new || is_transactional()) {
@@ -110,13 +141,11 @@ async fn replace(client: &Client, entry: &Entry, options: &mut WriteOptions) -> 
         }
         Data::String { .. } => Box::pin(replace_siblings(client, entry, &mut options.skip_existing)).await,
         _ if expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms()) => Ok(Outcome::Expired),
-        Data::Collection(contents) if data.bytes() <= LARGE_BYTES || !is_transactional() => write.whole(contents).await,
-        Data::Collection(contents) => {
-            let contents = contents.clone();
-            let built = run_blocking(|| CollectionBuilder::default().add(contents)).await.map_err(invalid)?;
-            Box::pin(write.large(&built.map_err(invalid)?)).await
+        Data::Collection(contents) if contents.is_vacant(now_ms()) => Ok(Outcome::Expired),
+        _ => {
+            let condition = if skip_existing { Condition::Absent } else { Condition::Always };
+            CollectionWrite { client, key, expires_ms, condition }.run(data).await
         }
-        Data::Large(collection) => Box::pin(write.large(collection)).await,
     }
 }
 
@@ -124,17 +153,37 @@ struct CollectionWrite<'a> {
     client: &'a Client,
     key: &'a Key,
     expires_ms: Option<u64>,
-    skip_existing: bool,
+    condition: Condition,
 }
 
 impl CollectionWrite<'_> {
-    async fn whole(&self, contents: &AnyContents) -> Result<Outcome, ClientError> {
-        if contents.is_vacant(now_ms()) {
-            return Ok(Outcome::Expired);
+    async fn run(&self, data: &Data) -> Result<Outcome, ClientError> {
+        let is_transactional = || transactional(self.client, &self.key.bucket).is_some();
+        match data {
+            Data::String { .. } => Err(invalid("a string is not a collection")),
+            Data::Collection(contents) if data.bytes() <= LARGE_BYTES || !is_transactional() => {
+                self.whole(contents).await
+            }
+            Data::Collection(contents) => {
+                let contents = contents.clone();
+                let built = run_blocking(|| CollectionBuilder::default().add(contents)).await.map_err(invalid)?;
+                Box::pin(self.large(&built.map_err(invalid)?)).await
+            }
+            Data::Large(collection) => Box::pin(self.large(collection)).await,
         }
+    }
+
+    async fn whole(&self, contents: &AnyContents) -> Result<Outcome, ClientError> {
         let put = self.client.put_typed(&self.key.name, contents).bucket(&self.key.bucket).expires_ms(self.expires_ms);
-        let put = if self.skip_existing { put.if_absent() } else { put };
-        Ok(if put.await? { Outcome::Written(1) } else { Outcome::Skipped })
+        let was_written = match &self.condition {
+            Condition::Always => put.await?,
+            Condition::Absent => put.if_absent().await?,
+            condition => {
+                let operation = write_encoded(self.key.clone(), contents.encode(), self.expires_ms, true);
+                self.client.write_if(operation, condition.clone()).await?
+            }
+        };
+        Ok(if was_written { Outcome::Written(1) } else { Outcome::Skipped })
     }
 
     /// Segments need a transactional bucket and the admin permission.
@@ -143,6 +192,7 @@ impl CollectionWrite<'_> {
         if transactional(self.client, &self.key.bucket).is_some() {
             match self.in_segments(collection).await {
                 Err(error) if error.is_denied() && fits_message => {}
+                Err(ClientError::Failure(Failure::BadContext(_))) => return Ok(Outcome::Skipped),
                 result => return result,
             }
         } else if !fits_message {
@@ -153,19 +203,26 @@ impl CollectionWrite<'_> {
 
     async fn in_segments(&self, collection: &PagedCollection) -> Result<Outcome, ClientError> {
         let CollectionWrite { client, key, .. } = *self;
-        let read = || client.get(&key.name).bucket(&key.bucket).without_elements();
-        let before = read().await?;
-        let replaces = !before.values.is_empty();
-        if replaces && self.skip_existing {
-            return Ok(Outcome::Skipped);
+        let before = client.get(&key.name).bucket(&key.bucket).without_elements().await?;
+        let exists = !before.values.is_empty();
+        let since = match &self.condition {
+            Condition::Absent if exists => return Ok(Outcome::Skipped),
+            Condition::Unchanged { since } => since.clone(),
+            _ => None,
+        };
+        let replaces = exists || since.is_some();
+        let mut last = None;
+        for segment in collection.segments(self.expires_ms, replaces, since).map_err(invalid)? {
+            last = Some(client.merge(key.clone(), segment.map_err(invalid)?, None).await?);
         }
-        for segment in collection.segments(self.expires_ms, replaces).map_err(invalid)? {
-            client.merge(key.clone(), segment.map_err(invalid)?, None).await?;
+        match last {
+            // Another client has created the key meanwhile.
+            Some(written) if written.siblings > 1 && self.condition == Condition::Absent => Ok(Outcome::Skipped),
+            Some(written) if exists && Some(&written.context) == before.context.as_ref() => {
+                Err(invalid("an older node cannot replace a key this large; upgrade all nodes, or delete the key"))
+            }
+            _ => Ok(Outcome::Written(1)),
         }
-        if replaces && read().await?.context == before.context {
-            return Err(invalid("release 0.1.3 cannot replace a key this large; upgrade all nodes, or delete the key"));
-        }
-        Ok(Outcome::Written(1))
     }
 }
 
@@ -189,12 +246,24 @@ async fn replace_siblings(client: &Client, entry: &Entry, skip_existing: &mut bo
     *skip_existing = false;
     // Without a context, a single value overwrites and several values become siblings.
     let blind = if values.len() > 1 { BlindWrite::Sibling } else { BlindWrite::Supersede };
+    let written = put_siblings(client, key, values, &context, blind).await?;
+    Ok(if written > 0 { Outcome::Written(written) } else { Outcome::Expired })
+}
+
+/// Returns how many have not expired.
+async fn put_siblings(
+    client: &Client,
+    key: &Key,
+    values: &[Value],
+    context: &Option<Context>,
+    blind: BlindWrite,
+) -> Result<u64, ClientError> {
     let mut written = 0;
     // Write the oldest value first to preserve the order.
     for Value { data, expires_ms } in values.iter().rev() {
         let Data::String { bytes, metadata } = data else { continue };
         let mut put = client.put(&key.name, bytes.clone()).bucket(&key.bucket);
-        put = put.metadata(metadata.clone()).context(&context).blind(blind);
+        put = put.metadata(metadata.clone()).context(context).blind(blind);
         if let Some(expires_ms) = expires_ms {
             match expires_ms.checked_sub(now_ms()).filter(|left| *left > 0) {
                 Some(left) => put = put.ttl(Duration::from_millis(left)),
@@ -204,5 +273,5 @@ async fn replace_siblings(client: &Client, entry: &Entry, skip_existing: &mut bo
         put.await?;
         written += 1;
     }
-    Ok(if written > 0 { Outcome::Written(written) } else { Outcome::Expired })
+    Ok(written)
 }

@@ -91,7 +91,7 @@ impl Snapshot {
             }
             let mut cursor = PageCursor::start(&record.value)?;
             while !cursor.is_done() {
-                Segment::read(record.clone().into_value(), false, &mut cursor, SCAN_BYTES_MAX, &load)?;
+                Segment::read(record.clone().into_value(), &mut cursor, SCAN_BYTES_MAX, &load)?;
             }
         }
         Ok(())

@@ -223,6 +223,7 @@ fn run_call(call: Call, transaction: &mut Transaction) -> Result<Answer, Error> 
         )),
         _ => Ok(()),
     };
+    let mut has_conflict = false;
     match operation {
         Operation::Get { .. } => {
             if let Some(root) = stored.as_ref().and_then(StoredRecord::root).filter(|_| !is_command) {
@@ -252,11 +253,13 @@ fn run_call(call: Call, transaction: &mut Transaction) -> Result<Answer, Error> 
                 return Ok(Answer::Edited(Edited { done: stored.is_some(), before: None, number: 0, context: None }));
             }
         }
-        Operation::Merge { object, .. } => restore::restore(&key, &object, conflict, transaction)?,
+        Operation::Merge { object, .. } => has_conflict = restore::restore(&key, &object, conflict, transaction)?,
     }
     let version = transaction.stored(&key.name)?.map(|stored| stored.version);
     let context = context_of(group, version.unwrap_or(0)).encode(&key);
-    Ok(Answer::Written { context, siblings: version.is_some().into(), replicas: vec![] })
+    // A restore learns of a conflict as it would from an ordinary bucket, which keeps both values.
+    let siblings = u32::from(version.is_some()) + u32::from(has_conflict);
+    Ok(Answer::Written { context, siblings, replicas: vec![] })
 }
 
 /// What a read of an ordinary bucket would return.

@@ -17,16 +17,19 @@ use crate::request::Value;
 const MORE: u8 = 0xf0;
 const LAST: u8 = 0xf1;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Segment {
     /// The root and its times, which every segment repeats.
     pub root: Value,
     /// The number of pages in the earlier segments.
     pub offset: u64,
     pub pages: Vec<Bytes>,
-    /// Whether the collection replaces an existing value. Only imports set it, and release 0.1.3 cannot decode it.
+    /// Whether the collection replaces an existing value. A backup never sets it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replaces: bool,
+    /// With `replaces`, the causal context that the key must still have. Since version 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<Bytes>,
 }
 
 /// A position among the pages of a collection.
@@ -56,14 +59,14 @@ impl Segment {
     }
 
     /// Encodes the segment at `cursor`. Its pages exceed `bytes_max` only if it has just one.
-    pub fn read(
-        root: Value,
-        replaces: bool,
-        cursor: &mut PageCursor,
-        bytes_max: usize,
-        load: Load,
-    ) -> PageResult<Bytes> {
-        let (mut segment, mut bytes) = (Segment { root, offset: cursor.offset, pages: vec![], replaces }, 0);
+    pub fn read(root: Value, cursor: &mut PageCursor, bytes_max: usize, load: Load) -> PageResult<Bytes> {
+        Segment { root, offset: 0, pages: vec![], replaces: false, since: None }.filled(cursor, bytes_max, load)
+    }
+
+    /// Like [`Segment::read`], for a segment that has no pages yet.
+    pub(crate) fn filled(self, cursor: &mut PageCursor, bytes_max: usize, load: Load) -> PageResult<Bytes> {
+        let mut segment = Segment { offset: cursor.offset, ..self };
+        let mut bytes = 0;
         while let Some((slot, ..)) = cursor.expected.last() {
             let page = load(*slot)?.ok_or(PageError::Missing)?;
             bytes += page.len();

@@ -159,7 +159,7 @@ impl CurrentBuckets {
     }
 
     /// Reads the cluster's keys only if a change could lose some of them.
-    async fn plan_properties(
+    pub async fn plan_properties(
         &self,
         client: &Client,
         manifest: &Manifest,
@@ -232,7 +232,8 @@ impl CurrentBuckets {
         let mut plan = Plan::default();
         for (name, wanted) in backup {
             let is_later = match policy {
-                Policy::Keep => true,
+                // The keys of a bucket that has been dropped need its properties again.
+                Policy::Keep => self.settings.contains_key(name),
                 Policy::Fill => self.epochs.get(name).is_some_and(|epoch| *epoch != BOOTSTRAP),
                 Policy::Overwrite => false,
             };
@@ -419,7 +420,7 @@ mod tests {
             (Vec::from_iter(plan.changes.into_iter().map(|(name, _)| name)).join(" "), plan.kept.join(" "))
         };
         assert_eq!(planned(Policy::Fill), ("new default".into(), "later".into()));
-        assert_eq!(planned(Policy::Keep), ("".into(), "default later new".into()));
+        assert_eq!(planned(Policy::Keep), ("new".into(), "default later".into()));
         assert_eq!(planned(Policy::Overwrite), ("later new default".into(), "".into()));
     }
 }

@@ -4,15 +4,12 @@
 //! versions are created and no store continues another store's counters. The result is therefore independent of the
 //! source cluster, the number of nodes and the order of keys. Only the segments of a large collection need an order.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
 use kv_admin::EvictionCheck;
-use kv_admin::buckets::{is_empty, transactional};
-use kv_cli_runtime::{CliError, CliFuture, InFlight, Interrupt, MAX_IN_FLIGHT, Progress, is_transient};
+use kv_admin::buckets::transactional;
+use kv_cli_runtime::{CliError, CliFuture, InFlight, Interrupt, MAX_IN_FLIGHT, Progress, is_transient, now_ms};
 use kv_client::{Client, ClientError, Failure};
 use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
@@ -22,6 +19,7 @@ use super::bulk::BulkRestore;
 use super::limits::RefusedKeys;
 use crate::objects::Chunk;
 use crate::retry::with_retries;
+use crate::snapshot::has_expired;
 use crate::stored::Reader;
 
 pub struct Target {
@@ -30,37 +28,18 @@ pub struct Target {
     pub held_ms: Option<u64>,
     pub concurrency: u16,
     pub evictions: EvictionCheck,
-    pub existing: ExistingKeys,
-}
-
-/// Counts the keys that a transactional bucket leaves unchanged, because it has them already.
-#[derive(Default)]
-pub struct ExistingKeys {
-    count: Arc<AtomicU64>,
-    /// Whether each bucket needs a read for each key, which an empty or an ordinary one does not.
-    needs_reads: HashMap<Bytes, bool>,
-}
-
-impl ExistingKeys {
-    pub fn count(&self) -> u64 {
-        self.count.load(Ordering::Relaxed)
-    }
-
-    async fn needs_read(&mut self, client: &Client, bucket: &Bytes) -> bool {
-        if let Some(needs_read) = self.needs_reads.get(bucket) {
-            return *needs_read;
-        }
-        let needs_read = transactional(client, bucket).is_some() && !is_empty(client, bucket).await.unwrap_or(false);
-        self.needs_reads.insert(bucket.clone(), needs_read);
-        needs_read
-    }
+    /// The keys that a transactional bucket has left unchanged, because it has them already.
+    pub existing: u64,
+    /// The keys whose deadlines have passed.
+    pub expired: u64,
 }
 
 struct MergeResult {
     key: Key,
     size: usize,
     sent: Instant,
-    error: Option<ClientError>,
+    /// Whether it counts as [`Target::existing`].
+    result: Result<bool, ClientError>,
 }
 
 /// Fails if the cluster rejects a backup of this age. Only the nodes know the limit. They check it before they decode
@@ -91,6 +70,7 @@ pub fn merge<'a>(
             interrupt.check().await?;
             let Chunk::Intact(objects, chunk_bytes) = chunk else { continue };
             let mut chunk_keys = 0;
+            let now_ms = now_ms();
             // A lower concurrency limits the load, which pages would exceed.
             let is_restored = match target.as_ref().filter(|target| target.concurrency >= MAX_IN_FLIGHT) {
                 Some(target) => bulk.restore(&target.client, target.held_ms, &objects).await,
@@ -107,54 +87,52 @@ pub fn merge<'a>(
                     next_segment = Some((key.clone(), offset + pages.len() as u64));
                 }
                 chunk_keys += u64::from(Segment::ends_key(&object));
-                let Some(Target { client, held_ms, evictions, existing, .. }) = target else { continue };
+                let Some(Target { client, held_ms, evictions, existing, expired, .. }) = target else { continue };
+                // It is merged nevertheless, because it supersedes older versions.
+                let is_expired = has_expired(&object, now_ms);
+                *expired += u64::from(is_expired);
                 evictions.on_write(&key.bucket);
                 if is_restored {
                     continue;
                 }
                 while !in_flight.has_room() || follows_segment && !running.is_empty() {
-                    interrupt.cancels(finish_one(&mut running, &mut in_flight, &mut refused)).await?;
+                    *existing += interrupt.cancels(finish_one(&mut running, &mut in_flight, &mut refused)).await?;
                 }
-                let needs_read = !follows_segment && existing.needs_read(client, &key.bucket).await;
-                let existing_count = existing.count.clone();
                 let client = client.clone();
                 let held_ms = *held_ms;
                 let size = object.len();
                 let sent = Instant::now();
                 in_flight.begin(size);
                 running.spawn(async move {
-                    if needs_read && exists(&client, &key).await {
-                        existing_count.fetch_add(1, Ordering::Relaxed);
-                    }
                     let merged =
                         with_retries(is_transient, || client.merge(key.clone(), object.clone(), held_ms)).await;
-                    MergeResult { key, size, sent, error: merged.err() }
+                    let is_counted = || !is_expired && Segment::ends_key(&object);
+                    let is_transactional = || transactional(&client, &key.bucket).is_some();
+                    let result = merged.map(|written| written.siblings > 1 && is_counted() && is_transactional());
+                    MergeResult { key, size, sent, result }
                 });
             }
             keys += chunk_keys;
             bytes += chunk_bytes;
             progress.advance_by(chunk_bytes, chunk_keys);
         }
-        while !running.is_empty() {
-            interrupt.cancels(finish_one(&mut running, &mut in_flight, &mut refused)).await?;
+        while let Some(target) = target
+            && !running.is_empty()
+        {
+            target.existing += interrupt.cancels(finish_one(&mut running, &mut in_flight, &mut refused)).await?;
         }
         refused.finish()?;
         Ok((keys, bytes))
     })
 }
 
-/// The merge reports a lasting failure, so the count may ignore it.
-async fn exists(client: &Client, key: &Key) -> bool {
-    let read = || async { client.get(&key.name).bucket(&key.bucket).without_elements().await };
-    with_retries(is_transient, read).await.is_ok_and(|found| !found.values.is_empty())
-}
-
+/// Returns the number to add to [`Target::existing`].
 async fn finish_one(
     running: &mut JoinSet<MergeResult>,
     in_flight: &mut InFlight,
     refused: &mut RefusedKeys,
-) -> Result<(), CliError> {
-    let Some(merged) = running.join_next().await.transpose()? else { return Ok(()) };
+) -> Result<u64, CliError> {
+    let Some(merged) = running.join_next().await.transpose()? else { return Ok(0) };
     in_flight.end(merged.size, merged.sent, Instant::now());
-    merged.error.map_or(Ok(()), |error| refused.add(&merged.key, error))
+    merged.result.map(u64::from).or_else(|error| refused.add(&merged.key, error).map(|()| 0))
 }

@@ -1,10 +1,11 @@
-//! Suspends the `max_bytes` of a bucket while `restore --bucket` writes to it.
+//! Suspends the `max_bytes` of a bucket while `restore --bucket` or `--replace` writes to it.
 //!
 //! The backup of a full bucket exceeds its limit, and the nodes cannot tell the copy from other writes. The limit is
 //! saved in a znode first, so that the next run reinstates it if this one is killed.
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use kv_admin::Tree;
 use kv_cli_runtime::{CliError, Interrupt, is_transient, note, quoted};
 use kv_client::Client;
@@ -21,7 +22,33 @@ const PATH: &str = "/kv/suspended-limits";
 /// The `max_bytes` of each bucket.
 type SuspendedLimits = BTreeMap<String, u64>;
 
-pub struct SizeLimit<'a> {
+/// Runs `work` while the limits of these buckets are suspended.
+pub async fn without_size_limits<T>(
+    client: &Client,
+    buckets: &[(Bytes, BucketSettings)],
+    interrupt: &mut Interrupt,
+    work: impl AsyncFnOnce(&mut Interrupt) -> Result<T, CliError>,
+) -> Result<T, CliError> {
+    let mut limits = vec![];
+    let suspend_and_work = async {
+        // Only a bucket with a name in UTF-8 has properties.
+        for (bucket, settings) in buckets {
+            let Ok(bucket) = str::from_utf8(bucket) else { continue };
+            if let Some(limit) = SizeLimit::save(client, bucket, settings).await? {
+                limits.push_mut(limit).suspend(interrupt).await?;
+            }
+        }
+        work(interrupt).await
+    };
+    let mut result = suspend_and_work.await;
+    for limit in limits {
+        let reinstated = limit.reinstate(interrupt).await;
+        result = result.and_then(|value| reinstated.map(|()| value));
+    }
+    result
+}
+
+struct SizeLimit<'a> {
     tree: Tree<'a>,
     bucket: &'a str,
     max_bytes: u64,
@@ -29,7 +56,7 @@ pub struct SizeLimit<'a> {
 
 impl<'a> SizeLimit<'a> {
     /// `None` if the bucket refuses no write for its size.
-    pub async fn save(
+    async fn save(
         client: &'a Client,
         bucket: &'a str,
         settings: &BucketSettings,
@@ -46,13 +73,13 @@ impl<'a> SizeLimit<'a> {
     }
 
     /// The caller must [`reinstate`](SizeLimit::reinstate) it, even after an error.
-    pub async fn suspend(&self, interrupt: &mut Interrupt) -> Result<(), CliError> {
+    async fn suspend(&self, interrupt: &mut Interrupt) -> Result<(), CliError> {
         note(format_args!("note: max_bytes={} of bucket {} is suspended during the copy", self.max_bytes, self.bucket));
         let epoch = self.set("none".into()).await?;
         propagation::wait_for(self.tree.client, epoch, false, interrupt).await
     }
 
-    pub async fn reinstate(&self, interrupt: &mut Interrupt) -> Result<(), CliError> {
+    async fn reinstate(&self, interrupt: &mut Interrupt) -> Result<(), CliError> {
         let reinstate = async {
             let (_, buckets) = read_target(self.tree).await?;
             // An operator may have set another limit meanwhile.

@@ -33,7 +33,7 @@ pub struct ClusterSource {
 }
 
 impl Source {
-    /// Of a backup, it lists the keys that were live then and have not expired since.
+    /// Of a backup, it lists the keys that were live then, even if they have expired since.
     pub fn open(origin: Origin<'_>, bucket: Bytes, prefix: Bytes) -> CliFuture<'_, Source> {
         Box::pin(async move {
             Ok(match origin {
@@ -47,7 +47,9 @@ impl Source {
                 })),
                 Origin::Backup(backup) => {
                     let filter = move |key: &Key| key.bucket == bucket && key.name.starts_with(&prefix);
-                    Source::Snapshot(Snapshot::open(backup, Gap::affects_keys).await?.into(), Box::new(filter))
+                    let mut snapshot = Snapshot::open(backup, Gap::affects_keys).await?;
+                    snapshot.now_ms = backup.manifest.taken_ms;
+                    Source::Snapshot(snapshot.into(), Box::new(filter))
                 }
             })
         })

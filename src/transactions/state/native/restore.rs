@@ -1,4 +1,4 @@
-//! Restores the keys of a backup. A key that exists is left unchanged, unless an import replaces it.
+//! Restores the keys of a backup. A key that exists is left unchanged, unless its segments say otherwise.
 //!
 //! The pages of a collection that arrives in [segments](Segment) go to a tree that no record refers to, and the last
 //! segment writes the record. The progress is replicated, so a restore continues after a failover or an interruption.
@@ -15,7 +15,7 @@ use kv_core::{allowance, msgpack};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Error, encode};
+use super::{Error, encode, version_in};
 use crate::state::{Abort, StoredRecord, Transaction, keys};
 
 /// A collection whose first segments have arrived.
@@ -26,19 +26,20 @@ struct Staged {
     cursor: PageCursor,
 }
 
-pub fn restore(key: &Key, entry: &Bytes, conflict: Conflict, transaction: &mut Transaction) -> Result<(), Error> {
+/// Returns whether the key keeps the value that it had.
+pub fn restore(key: &Key, entry: &Bytes, conflict: Conflict, transaction: &mut Transaction) -> Result<bool, Error> {
     allowance::spend(entry.len()).map_err(Abort::from)?;
+    let exists = transaction.stored(&key.name)?.is_some();
     if let Some(segment) = Segment::decode(entry) {
         check_supported(collection::is_blob(&segment.root.bytes), transaction)?;
-        return add_segment(key, segment, transaction);
+        let keeps_value = exists && !segment.replaces;
+        return add_segment(key, segment, transaction).map(|()| keeps_value);
     }
-    if transaction.stored(&key.name)?.is_none()
-        && let Some(record) = record_of(entry, conflict, transaction.now_ms())?
-    {
+    if !exists && let Some(record) = record_of(entry, conflict, transaction.now_ms())? {
         check_supported(matches!(&record.value, Value::Collection(new) if new.kind().is_blob()), transaction)?;
         transaction.set(&key.name, Some(record))?;
     }
-    Ok(())
+    Ok(exists)
 }
 
 fn check_supported(is_blob: bool, transaction: &Transaction) -> Result<(), Failure> {
@@ -65,17 +66,23 @@ fn record_of(object: &Bytes, conflict: Conflict, now_ms: u64) -> Result<Option<R
 
 /// A refusal does not roll the transaction back, so all checks precede the first change.
 fn add_segment(key: &Key, segment: Segment, transaction: &mut Transaction) -> Result<(), Error> {
-    let Segment { root: request::Value { bytes: root, expires_ms, .. }, offset, pages, replaces } = segment;
+    let Segment { root: request::Value { bytes: root, expires_ms, .. }, offset, pages, replaces, since } = segment;
     let (name, namespace, root_hash) = (&key.name, transaction.header.namespace, xxh3_64(&root));
     let staged_key = keys::staged(namespace, name);
     let mut earlier = read_staged(&staged_key, transaction)?;
     // A client repeats the last segment if the response was lost.
     let is_repeated = |stored: &StoredRecord| offset > 0 && earlier.is_none() && stored.value == root;
-    let keeps_stored = transaction.stored(name)?.is_some_and(|stored| !replaces || is_repeated(&stored));
-    if keeps_stored || !replaces && expires_ms.is_some_and(|at_ms| at_ms <= transaction.now_ms()) {
+    let stored = transaction.stored(name)?;
+    let keeps_stored = stored.as_ref().is_some_and(|stored| !replaces || is_repeated(stored));
+    let expected_version = version_in(since.as_ref(), key, transaction.settings.group)?;
+    let has_changed = since.is_some() && !keeps_stored && expected_version != stored.map_or(0, |it| it.version);
+    if keeps_stored || has_changed || !replaces && expires_ms.is_some_and(|at_ms| at_ms <= transaction.now_ms()) {
         if let Some(Staged { tree, .. }) = earlier {
             transaction.discard_tree(tree)?;
             transaction.put(staged_key, Bytes::new())?;
+        }
+        if has_changed {
+            return Err(Failure::BadContext("the key has changed since it was read; nothing was written".into()).into());
         }
         return Ok(());
     }
