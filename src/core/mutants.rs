@@ -265,6 +265,9 @@ pub enum Mutant {
     /// Likewise in the coordination service.
     #[cfg(feature = "mutants")]
     IgnoreDivergedMetadata,
+    /// A node follows a recovered ring that lacks the shards which it knows.
+    #[cfg(feature = "mutants")]
+    ForgetNewerShards,
     /// An empty store replaces a rolled-back one that has the only copy of some writes.
     #[cfg(feature = "mutants")]
     ReplaceOldCopy,

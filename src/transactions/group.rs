@@ -16,6 +16,7 @@ use kv_node::groups::Responder;
 use kv_node::runtime::env::{Moment, now};
 use kv_node::runtime::tasks;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::abort_record::AbortRecord;
 use crate::databases::PLACEHOLDER_ID;
@@ -342,6 +343,16 @@ impl Group {
                 let Some(replica) = self.replica().filter(|own| (own.generation, own.id) == (generation, id)) else {
                     return;
                 };
+                // Only the node's ring can tell a recovered cluster that this child has served, so its writes must not
+                // arrive before that ring.
+                if self.host.awaits_swap() && message.has_open_state() {
+                    tasks::spawn(self.clone().serve_after_swap(
+                        from,
+                        Message::Raft(generation, id, message),
+                        responder,
+                    ));
+                    return;
+                }
                 // The first append of a term may arrive before its first heartbeat.
                 if let RaftMessage::Append(append) = &*message {
                     let (route, mut local) =
@@ -360,6 +371,15 @@ impl Group {
                     }
                 });
             }
+        }
+    }
+
+    /// Drops the message if the swap does not arrive soon. The leader then sends it again.
+    async fn serve_after_swap(self: Arc<Group>, from: StoreId, message: Message, responder: Responder) {
+        let mut presence = self.host.services.presence.clone();
+        let swap = async { presence.wait_for(|_| !self.host.awaits_swap()).await.is_ok() };
+        if timeout(HEARTBEAT_INTERVAL, swap).await == Ok(true) {
+            self.serve(from, message, responder);
         }
     }
 

@@ -13,7 +13,7 @@ use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::impairment::Cause;
 use kv_core::mutant;
 use kv_core::ring::{Motion, Slice};
-use kv_core::shard::{Shard, ShardSpec};
+use kv_core::shard::{Resharding, Shard, ShardSpec};
 use kv_node::NodeHandle;
 use kv_node::cluster::view::RingView;
 use kv_node::groups::Services;
@@ -100,9 +100,23 @@ impl Host {
 
     /// Whether a replica of this generation may take part in Raft.
     pub fn is_current(&self, generation: u32) -> bool {
-        self.spec_in(&self.node().ring.load()).is_some_and(|ShardSpec { group, .. }| {
+        let view = self.node().ring.load();
+        let is_active = self.spec_in(&view).is_some_and(|ShardSpec { group, .. }| {
             group.generation == generation && matches!(group.phase, Phase::Active | Phase::Closing)
-        })
+        });
+        is_active && !view.buckets.is_held(&self.bucket)
+    }
+
+    /// See [`kv_core::shard::HeldShards`].
+    pub fn is_held(&self) -> bool {
+        self.node().ring.load().buckets.is_held(&self.bucket)
+    }
+
+    /// Whether this is a child of a resharding whose swap this node has not seen.
+    pub fn awaits_swap(&self) -> bool {
+        let view = self.node().ring.load();
+        view.buckets.resharding(&self.bucket).is_some_and(Resharding::is_copying)
+            && self.serving_spec_in(&view).is_none()
     }
 
     /// The partition that the group moves with, if it is its bucket's only one.

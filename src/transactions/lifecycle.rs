@@ -59,6 +59,7 @@ pub async fn drive(host: Arc<Host>) {
             || groups.iter().any(|group| group.may_need_recovery())
             || groups.iter().zip(specs).any(|(group, spec)| unlisted_closing(group, spec).is_some());
         if has_work
+            && !view.buckets.is_held(&host.bucket)
             && let Some(next) = decide(&groups, specs.to_vec(), has_lost_store, is_resharding).await
             && let Some(session) = host.node().gateway.shared_session().load_full()
             && let Err(error) = registry::replace_groups(&**session, &host.bucket_name(), specs, &next).await

@@ -128,6 +128,21 @@ pub enum Range {
     Partial(Pairs, Option<u64>),
 }
 
+impl RaftMessage {
+    /// Whether it has a state in which the shard serves requests.
+    pub fn has_open_state(&self) -> bool {
+        let is_open = |header: &Header| !header.is_closed && header.batch.number > 0;
+        match self {
+            RaftMessage::Append(request) => request.entries.iter().any(|entry| match &entry.payload {
+                EntryPayload::Normal(batch) => is_open(&batch.header),
+                _ => false,
+            }),
+            RaftMessage::Install { checkpoint, .. } => is_open(&checkpoint.header),
+            _ => false,
+        }
+    }
+}
+
 impl Response {
     pub fn into_status(self) -> Option<Status> {
         if let Response::Status(status) = self { Some(*status) } else { None }

@@ -13,6 +13,8 @@
 //! - A parent that has committed a seal changes no record, until it sees a later epoch in which it still serves.
 //! - The swap is conditional on the epoch of the seal that was checked, so it excludes such an epoch.
 //! - A child that has taken the last round of a seal refuses every copier, until one has seen a later epoch.
+//! - A replica of a child takes its first write only once its node has seen the swap. If the coordination service
+//!   loses the swap, that node [holds](kv_core::shard::HeldShards) the bucket.
 //! - A write that the parent may have run is sent only to the parent. It goes to a child only after a refusal.
 
 pub(crate) mod copier;

@@ -199,7 +199,7 @@ pub fn siblings(host: &Host) -> Option<Vec<Arc<Group>>> {
 }
 
 /// Starts new groups, and removes the records of closed ones. A group that the ring merely lacks keeps its records,
-/// because the coordination service may have lost it.
+/// because the coordination service may have lost it. See [`kv_core::shard::HeldShards`].
 async fn follow_ring(all: Weak<Transactions>) -> Option<()> {
     let services = all.upgrade()?.services.clone();
     let mut presence = services.presence.clone();

@@ -22,6 +22,10 @@ pub enum ReshardCommand {
         is_forced: bool,
     },
     Cancel,
+    /// Lets a held bucket continue with its [held shards](kv_core::shard::HeldShards). Since version 10.
+    Adopt,
+    /// Lets it continue without them. Since version 10.
+    Discard,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

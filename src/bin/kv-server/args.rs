@@ -144,15 +144,17 @@ Use this only if a majority of the voters is permanently lost, so that membershi
 change. If the voters are only down, restart them instead.
 
 1. Stop all surviving nodes.
-2. On each surviving voter, run `kv-server recover --config FILE` and decline at the prompt. Choose
-   the voter whose last entry has the highest term, and among those the highest index.
-3. Run the command again on that voter and confirm. It becomes the only voter of a new generation.
+2. On each of them, whether or not it votes, run `kv-server recover --config FILE` and decline at the
+   prompt. Choose the node whose last entry has the highest term, and among those the highest index.
+3. Run the command again on that node and confirm. It becomes the only voter of a new generation.
 4. Start the recovered node. Wait until it is ready, then start the other nodes. Surviving and wiped
    nodes rejoin automatically, and former voters become voters again. Never start wiped nodes
    first: they could form a separate cluster.
+5. Follow `kv-cli cluster status`, and keep clients away until all surviving nodes are up.
 
-Changes to membership, buckets and znodes that only the lost voters had are lost, and all coordination sessions end. \
-Application data on the surviving nodes is not affected.";
+Changes to membership, buckets and znodes that the chosen node lacks are lost, and all coordination sessions end. The \
+surviving nodes keep their keys. If one of them knows newer shards of a bucket, that bucket is held until you adopt or \
+discard them.";
 
 #[derive(Args, Debug)]
 struct Flags {

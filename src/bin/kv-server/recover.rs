@@ -40,8 +40,8 @@ fn describe(recovery: &Recovery) {
          \x20 revision    {}\n\n\
          Forced recovery makes this node the only voter of generation {}. Continue only if a majority of these voters \
          is permanently lost and this node has the latest entry of all survivors. Later changes to membership, buckets \
-         and znodes are lost. If they include a swap of shards, so are the later writes to that bucket. Other \
-         application data is not affected.\n",
+         and znodes are lost. The survivors keep their keys. If one of them knows newer shards of a bucket, \
+         that bucket is held until you adopt or discard them.\n",
         joined.node,
         joined.name,
         joined.cluster,

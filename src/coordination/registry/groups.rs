@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
 use super::paths;
-use super::records::{BucketRecord, CLOSED_GROUPS, GROUPS, Rest, RingRecord, SHARDS};
+use super::records::{BucketRecord, CANCELLED_GROUPS, CLOSED_GROUPS, GROUPS, Rest, RingRecord, SHARDS};
 use super::shards::{self, ShardList, ShardedBuckets};
 use crate::api::Session;
 
 /// Bounds the ring record. A node that is down while more groups are closed keeps its replicas of the earlier ones.
-const CLOSED_GROUPS_MAX: usize = 1024;
+pub(super) const CLOSED_GROUPS_MAX: usize = 1024;
 
 impl RingRecord {
     #[doc(hidden)]
@@ -47,9 +47,12 @@ impl RingRecord {
         )
     }
 
+    pub(super) fn current_placement(&self) -> Placement {
+        self.placement(self.named_slices().iter().map(|slice| target_voters(slice, &Default::default())).collect())
+    }
+
     pub(super) fn new_groups(&self, name: &str, bucket: &BucketSettings, phase: Phase) -> Vec<ShardSpec> {
-        let partitions = self.named_slices().iter().map(|slice| target_voters(slice, &Default::default())).collect();
-        let mut specs = self.placement(partitions).create(name, bucket, self.epoch);
+        let mut specs = self.current_placement().create(name, bucket, self.epoch);
         for spec in &mut specs {
             spec.group.phase = phase;
         }
@@ -82,9 +85,19 @@ impl RingRecord {
     }
 
     pub(super) fn add_closed_groups(&mut self, specs: &[ShardSpec]) {
-        let mut closed = self.closed_groups();
-        closed.extend(specs.iter().map(|spec| spec.group.id));
-        self.rest.insert(CLOSED_GROUPS.into(), json!(closed[closed.len().saturating_sub(CLOSED_GROUPS_MAX)..]));
+        self.append_ids(CLOSED_GROUPS, specs);
+    }
+
+    /// Closes the children of a resharding that have not served, as far as this ring knows.
+    pub(super) fn add_cancelled_groups(&mut self, children: &[ShardSpec]) {
+        self.append_ids(CLOSED_GROUPS, children);
+        self.append_ids(CANCELLED_GROUPS, children.get(..1).unwrap_or_default());
+    }
+
+    fn append_ids(&mut self, field: &str, specs: &[ShardSpec]) {
+        let mut ids: Vec<u64> = self.checked_field(field);
+        ids.extend(specs.iter().map(|spec| spec.group.id));
+        self.rest.insert(field.into(), json!(ids[ids.len().saturating_sub(CLOSED_GROUPS_MAX)..]));
     }
 }
 
@@ -105,6 +118,7 @@ pub async fn replace_groups(
         if ring.value.groups().get(bucket).is_none_or(|specs| specs != expected) {
             return Ok(());
         }
+        ring.value.check_not_held(bucket)?;
         let record = access::read::<BucketRecord>(session, &path).await?.ok_or(Error::NotFounded)?;
         let before = ring.value.extensions().join(bucket, &record.value.properties);
         let is_closing = |spec: &ShardSpec| spec.group.phase == Phase::Closing;

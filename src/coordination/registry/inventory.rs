@@ -16,7 +16,9 @@ impl View {
     pub fn inventory(&self) -> Inventory {
         let mut inventory = Inventory {
             partitions: self.ring.named_slices(),
-            buckets: Buckets::resolve(self.bucket_settings()).with_groups(self.ring.groups()),
+            buckets: Buckets::resolve(self.bucket_settings())
+                .with_groups(self.ring.groups())
+                .with_held(self.ring.held()),
             accepted_groups: self.ring.accepted_groups(),
             ..Inventory::default()
         };

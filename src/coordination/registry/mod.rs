@@ -61,6 +61,7 @@ mod differences;
 mod error;
 mod founding;
 mod groups;
+mod held;
 mod inventory;
 mod judge;
 mod last_backup;
@@ -94,6 +95,8 @@ pub use differences::differences_with;
 pub use error::{Error, Verdict};
 pub use founding::{Founding, check_partitions, found_with, recovered, refound};
 pub use groups::replace_groups;
+#[doc(hidden)]
+pub use held::{HoldDecision, end_hold, hold_forgotten_shards};
 pub use judge::{judge, judge_by};
 pub use last_backup::{BackupAge, LastBackup};
 pub use paths::{ALARMS, BUCKETS, CHANGE, CLUSTER, LIVE, PLAN, RING, ROOT, STORES, TRANSFERS, USERS};
@@ -108,5 +111,7 @@ pub use register::{Admitted, Joiner, acknowledge, register};
 #[doc(hidden)]
 pub use resharding::{ReshardStep, advance_resharding, begin_resharding};
 pub use stored::{StoredError, decode_membership, encode_membership};
+#[doc(hidden)]
+pub use stored::{discard_membership, recall_membership};
 pub use view::{Staged, View};
 pub use voters::{VOTERS_MIN, adjust_voters, adjusted_voters};

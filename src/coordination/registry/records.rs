@@ -14,6 +14,7 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::compat::Extensions;
+use super::held::StoredHolds;
 use super::resharding::StoredReshardings;
 use super::shards::ShardedBuckets;
 
@@ -21,6 +22,11 @@ use super::shards::ShardedBuckets;
 pub(super) const GROUPS: &str = "groups";
 pub(super) const SHARDS: &str = "shards";
 pub(super) const CLOSED_GROUPS: &str = "closed_groups";
+/// The first ID of each set of closed groups that was to replace others, but never did.
+pub(super) const CANCELLED_GROUPS: &str = "cancelled_groups";
+pub(super) const HELD: &str = "held_buckets";
+/// By bucket, the epoch of the held shards that it has adopted. Those of an earlier epoch are their predecessors.
+pub(super) const ADOPTED: &str = "adopted_shards";
 pub(super) const RESHARDINGS: &str = "reshardings";
 pub(super) const POLICIES: &str = "policies";
 
@@ -68,6 +74,9 @@ fn checked_rest<'de, D: Deserializer<'de>>(from: D) -> Result<Rest, D::Error> {
     decode_field::<GroupSpecs>(&rest, GROUPS).map_err(D::Error::custom)?;
     decode_field::<ShardedBuckets>(&rest, SHARDS).map_err(D::Error::custom)?;
     decode_field::<Vec<u64>>(&rest, CLOSED_GROUPS).map_err(D::Error::custom)?;
+    decode_field::<Vec<u64>>(&rest, CANCELLED_GROUPS).map_err(D::Error::custom)?;
+    decode_field::<StoredHolds>(&rest, HELD).map_err(D::Error::custom)?;
+    decode_field::<BTreeMap<String, Epoch>>(&rest, ADOPTED).map_err(D::Error::custom)?;
     decode_field::<StoredReshardings>(&rest, RESHARDINGS).map_err(D::Error::custom)?;
     decode_field::<Extensions>(&rest, POLICIES).map_err(D::Error::custom)?;
     Ok(rest)

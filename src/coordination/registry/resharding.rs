@@ -116,6 +116,7 @@ impl View {
     /// The children that the bucket would get.
     pub fn plan_resharding(&self, bucket: &str, count: u16) -> Result<Vec<ShardSpec>, Error> {
         let refuse = |reason: &str| Error::Invalid { reason: format!("bucket '{bucket}' keeps its shards: {reason}") };
+        self.ring.check_not_held(bucket)?;
         let parents = self.ring.groups().remove(bucket).ok_or_else(|| refuse("it is not transactional"))?;
         if let Some(plan) = self.ring.reshardings().get(bucket).filter(|plan| plan.is_running()) {
             return Err(refuse(&format!("its change to {} shards has not ended; wait, or cancel it", plan.count)));
@@ -170,7 +171,7 @@ pub async fn begin_resharding(session: &dyn Session, bucket: &str, count: u16) -
 }
 
 /// A rebalance that begins meanwhile makes the write fail.
-fn ring_write(ring: &RingRecord, versions: &Versions) -> Result<Vec<Change>, Error> {
+pub(super) fn ring_write(ring: &RingRecord, versions: &Versions) -> Result<Vec<Change>, Error> {
     let mut changes = vec![access::set(paths::path(paths::RING)?, ring, &versions.ring)?];
     if let Some(change) = &versions.change {
         changes.push(Change::Check { path: paths::path(paths::CHANGE)?, expected: Some(change.version) });
@@ -197,6 +198,7 @@ pub async fn advance_resharding(
         {
             return Ok(false);
         }
+        view.ring.check_not_held(bucket)?;
         let mut ring = view.ring;
         ring.epoch.counter += 1;
         let mut plan = Some(expected_plan.clone());
@@ -221,7 +223,7 @@ pub async fn advance_resharding(
             }
             ReshardStep::TurnBack { reason, at_ms } => {
                 ring.change_phase(bucket, Phase::Closing, Phase::Active);
-                ring.add_closed_groups(others);
+                ring.add_cancelled_groups(others);
                 let stage = ReshardStage::TurnedBack { reason: reason.clone(), at_ms: *at_ms };
                 plan = Some(Resharding { stage, ..expected_plan.clone() });
             }

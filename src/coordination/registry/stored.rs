@@ -8,12 +8,15 @@ use kv_core::group::GroupSpecs;
 use serde::{Deserialize, Serialize};
 
 use super::compat::Extensions;
+use super::held::{self, StoredHolds};
 use super::resharding::{self, StoredReshardings};
 use super::shards::{self, ShardedBuckets};
 use crate::Membership;
 
 /// The format that this release writes, and the newest that it reads.
 const FORMAT: u32 = 1;
+/// Precedes a file that the node must not start from.
+const DISCARDED: &[u8] = b"discarded\n";
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoredError {
@@ -42,6 +45,8 @@ struct StoredFile<M, U> {
     policies: Extensions,
     #[serde(default, skip_serializing_if = "StoredReshardings::is_empty")]
     reshardings: StoredReshardings,
+    #[serde(default, skip_serializing_if = "StoredHolds::is_empty")]
+    held: StoredHolds,
 }
 
 pub fn encode_membership(membership: &Membership, users: &Users) -> Result<Vec<u8>, StoredError> {
@@ -55,6 +60,7 @@ pub fn encode_membership(membership: &Membership, users: &Users) -> Result<Vec<u
         shards,
         policies,
         reshardings: resharding::encode_all(membership.buckets.reshardings()),
+        held: held::encode_all(membership.buckets.held()),
     })?)
 }
 
@@ -66,8 +72,20 @@ pub fn decode_membership(content: &[u8]) -> Result<(Membership, Users), StoredEr
     let stored: StoredFile<Membership, Users> = serde_json::from_slice(content)?;
     let buckets = Buckets::resolve(stored.policies.join_all(&stored.membership.buckets.into()))
         .with_groups(shards::join(stored.groups, stored.shards))
-        .with_reshardings(resharding::decode_all(stored.reshardings));
+        .with_reshardings(resharding::decode_all(stored.reshardings))
+        .with_held(held::decode_all(stored.held));
     Ok((Membership { buckets, ..stored.membership }, stored.users.unwrap_or_default()))
+}
+
+/// The file's content once the cluster has abandoned its history. Only [`recall_membership`] decodes that.
+pub fn discard_membership(content: &[u8]) -> Vec<u8> {
+    [DISCARDED, content.strip_prefix(DISCARDED).unwrap_or(content)].concat()
+}
+
+/// The last membership, even if it was discarded. It still shows which shards have served.
+pub fn recall_membership(content: &[u8]) -> Option<Membership> {
+    let (membership, _) = decode_membership(content.strip_prefix(DISCARDED).unwrap_or(content)).ok()?;
+    Some(membership)
 }
 
 #[cfg(test)]

@@ -53,7 +53,8 @@ impl View {
             slices: self.ring.slices.clone(),
             buckets: Buckets::resolve(self.bucket_settings())
                 .with_groups(self.ring.groups())
-                .with_reshardings(self.ring.reshardings()),
+                .with_reshardings(self.ring.reshardings())
+                .with_held(self.ring.held()),
         }
     }
 

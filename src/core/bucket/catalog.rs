@@ -6,7 +6,7 @@ use super::{BucketSettings, CollectionMode, Locality, SizeLimit};
 use crate::compat::ReleasedBuckets;
 use crate::database::DatabaseZero;
 use crate::key::DEFAULT_BUCKET;
-use crate::shard::{Resharding, Shard, ShardMap, ShardSpec};
+use crate::shard::{HeldShards, Resharding, Shard, ShardMap, ShardSpec};
 
 /// The buckets that have their own properties, by name.
 pub type BucketMap = BTreeMap<String, BucketSettings>;
@@ -39,6 +39,7 @@ pub struct Buckets {
     has_shards: bool,
     groups: ShardMap,
     reshardings: BTreeMap<String, Resharding>,
+    held: BTreeMap<String, HeldShards>,
     pub(crate) released: ReleasedBuckets,
 }
 
@@ -78,6 +79,7 @@ impl Buckets {
             has_shards: false,
             groups: ShardMap::new(),
             reshardings: BTreeMap::new(),
+            held: BTreeMap::new(),
             released,
         }
     }
@@ -90,6 +92,21 @@ impl Buckets {
     #[must_use]
     pub fn with_reshardings(self, reshardings: BTreeMap<String, Resharding>) -> Buckets {
         Buckets { reshardings, ..self }
+    }
+
+    #[must_use]
+    pub fn with_held(self, held: BTreeMap<String, HeldShards>) -> Buckets {
+        Buckets { held, ..self }
+    }
+
+    /// By bucket.
+    pub fn held(&self) -> &BTreeMap<String, HeldShards> {
+        &self.held
+    }
+
+    #[inline]
+    pub fn is_held(&self, name: &[u8]) -> bool {
+        !self.held.is_empty() && str::from_utf8(name).is_ok_and(|name| self.held.contains_key(name))
     }
 
     pub fn reshardings(&self) -> &BTreeMap<String, Resharding> {

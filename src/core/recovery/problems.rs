@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::elections::voters_of_deadlock;
 use super::{Availability, Copies, CopyState, ElectionReport, Losses, Problem, Step, StoreFacts, StoreReport, list};
 use crate::id::{NodeId, StoreId};
+use crate::shard::HeldShards;
 
 /// The facts besides the copies.
 #[derive(Clone, Debug, Default)]
@@ -69,6 +70,8 @@ pub fn problems(copies: &Copies, circumstances: &Circumstances) -> Vec<Problem> 
         problems.extend(facts.report.as_ref().and_then(|report| of_disk(node, report, is_waiting)));
     }
     problems.extend(snapshots);
+    // Repairs and rebalances wait for the groups of a held bucket.
+    problems.extend(copies.inventory.buckets.held().iter().map(|(bucket, held)| of_hold(copies, bucket, held)));
     let has_damage = !damaged.is_empty();
     problems.extend(damaged);
     if !losses.is_empty() {
@@ -151,6 +154,24 @@ fn of_old_copy(node: NodeId, down: Problem) -> Problem {
     let summary =
         format!("Node {node} has quarantined an old copy of its store, which may have the last copy of writes.");
     Problem { summary, step: Step::UseSnapshot { node }, ..down }
+}
+
+fn of_hold(copies: &Copies, bucket: &str, held: &HeldShards) -> Problem {
+    let witnesses = held.witnesses.iter().filter_map(|store| copies.inventory.stores.get(store));
+    let nodes = BTreeSet::from_iter(witnesses.map(|facts| facts.node));
+    let reporter = if nodes.is_empty() { "a former member".into() } else { format!("node {}", list(nodes)) };
+    let mut summary = format!(
+        "Bucket {} is held, because the coordination service has returned to a state without its newer shards \
+         (shards={}, reported by {reporter}).",
+        bucket.escape_debug(),
+        held.shards.len()
+    );
+    let unconfirmed = held.unconfirmed_slots();
+    if !unconfirmed.is_empty() {
+        summary += &format!(" No replica of slots {} has reported them, so those may be lost.", list(unconfirmed));
+    }
+    let step = Step::AdoptShards { bucket: bucket.into() };
+    Problem { summary, step, if_lost: Some(Step::DiscardShards { bucket: bucket.into() }) }
 }
 
 fn of_damage(node: NodeId, DamageReport { damage, obstacle, step }: &DamageReport) -> Problem {

@@ -50,4 +50,8 @@ pub enum Step {
     /// `kv-cli cluster join` and `commit` for `needed` more nodes. `fallbacks` are the running members that can join.
     /// Any others must first be started with `--join`. Since protocol version 9.
     JoinNodes { needed: u8, fallbacks: Vec<NodeId> },
+    /// `kv-cli bucket shards --adopt`. Since protocol version 10.
+    AdoptShards { bucket: String },
+    /// `kv-cli bucket shards --discard`. Since protocol version 10.
+    DiscardShards { bucket: String },
 }

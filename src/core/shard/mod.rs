@@ -4,6 +4,7 @@
 //! the primaries of the partition that the bucket's name hashes to. Several shards each have a place of their own
 //! (`placement`) and a preferred leader (`leaders`), and share the bucket's `max_bytes` (`quota`).
 
+mod held;
 mod leaders;
 mod placement;
 mod primaries;
@@ -15,6 +16,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+pub use self::held::HeldShards;
 pub use self::leaders::preferred_leaders;
 pub use self::placement::Placement;
 pub use self::primaries::{SlotPrimaries, SlotPrimary};

@@ -225,6 +225,10 @@ struct LocalRingCache {
 impl LocalRingCache {
     fn load(&self) -> Option<(Membership, Users)> {
         let content = lock(&self.home).load_ring().filter(|content| !content.is_empty())?;
+        // A discarded ring is not a damaged one.
+        if content == registry::discard_membership(&content) {
+            return None;
+        }
         registry::decode_membership(&content).map_err(|error| log::warn!("{error}")).ok()
     }
 }
@@ -241,6 +245,10 @@ impl LastKnown for LocalRingCache {
             }
         });
         told
+    }
+
+    fn recall(&self) -> Option<Membership> {
+        registry::recall_membership(&lock(&self.home).load_ring()?)
     }
 }
 

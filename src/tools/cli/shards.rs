@@ -3,8 +3,9 @@
 use clap::Args;
 use kv_admin::members::ask_all;
 use kv_cli_runtime::text::count;
-use kv_cli_runtime::{CliError, Exit, Name};
+use kv_cli_runtime::{CliError, Exit, Name, note};
 use kv_client::{Client, ClientError};
+use kv_core::recovery::Step;
 use kv_diagnostics::groups::{advise, name_shards, outliers};
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::group::{CROSS_SLOT_COUNTER, GroupReport, ShardMove, ShardReport};
@@ -13,11 +14,10 @@ use kv_wire::resharding::ReshardCommand;
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::groups;
 use crate::options::name;
 use crate::output::Output;
-use crate::resharding;
 use crate::table::{Table, bytes, list};
+use crate::{confirm, groups, resharding};
 
 const MOVES_SHOWN_MAX: usize = 32;
 
@@ -26,10 +26,14 @@ NODES have the shard's replicas, and the first is its preferred leader. COMMANDS
 
 For a bucket with one shard, it also counts the transactions that several shards would have refused.
 
+A bucket is held if a recovery has returned the cluster's metadata to a state from before its latest shards. It serves \
+no request until you adopt or discard those shards. Start every node that still has its disk first.
+
 Examples:
   kv-cli bucket shards db1
   kv-cli bucket shards db1 --json
-  kv-cli bucket shards db1 --cancel";
+  kv-cli bucket shards db1 --cancel
+  kv-cli bucket shards db1 --adopt";
 
 /// Show the slots, leader, size and load of a transactional bucket's shards
 #[derive(Args, Debug)]
@@ -39,13 +43,25 @@ pub struct Shards {
     #[arg(value_parser = name())]
     name: Name,
     /// Stop the bucket's resharding, and delete the new shards
-    #[arg(long)]
+    #[arg(long, group = "action")]
     cancel: bool,
+    /// Continue a held bucket with its newer shards, and delete the present ones
+    #[arg(long, group = "action")]
+    adopt: bool,
+    /// Continue a held bucket with its present shards, and delete the newer ones
+    #[arg(long, group = "action")]
+    discard: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
 }
 
 impl Shards {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let client = connection.connect(None).await?;
+        if self.adopt || self.discard {
+            return self.end_hold(&client, &connection.as_arguments(None), output).await;
+        }
         if self.cancel {
             resharding::send(&client, self.name.as_text().unwrap_or_default(), ReshardCommand::Cancel).await?;
         }
@@ -75,6 +91,38 @@ impl Shards {
                 "So far, {} used several hash slots, which needs a bucket with one shard.",
                 count(cross_slot, "transaction")
             ));
+        }
+        Ok(Exit::Done)
+    }
+
+    /// `cluster` holds the connection options to repeat in suggested commands.
+    async fn end_hold(&self, client: &Client, cluster: &str, output: &mut Output) -> Result<Exit, CliError> {
+        let bucket = self.name.as_text().unwrap_or_default();
+        let (command, question, outcome) = if self.adopt {
+            (ReshardCommand::Adopt, "Adopt them, and delete the bucket's present shards?", "adopted")
+        } else {
+            (ReshardCommand::Discard, "Delete them, with the writes that only they have?", "discarded")
+        };
+        let ClientResponse::Problems(problems) = client.request(None, ClientRequest::Problems).await? else {
+            return Err(CliError::unexpected_response());
+        };
+        let step = Step::AdoptShards { bucket: bucket.into() };
+        let Some(hold) = problems.iter().find(|problem| problem.step == step) else {
+            let reason = format!("nothing was changed: `kv-cli{cluster} cluster status` lists no hold of that bucket");
+            return Err(CliError::Usage(reason));
+        };
+        if !output.is_json() {
+            output.line(&hold.summary);
+        }
+        if !confirm::confirmed(question, self.yes, output)? {
+            note("nothing was changed");
+            return Ok(Exit::Usage);
+        }
+        resharding::send(client, bucket, command).await?;
+        if output.is_json() {
+            output.json(&json!({ "bucket": bucket, "held_shards": outcome }));
+        } else {
+            output.line(format_args!("the shards are {outcome}; `kv-cli{cluster} cluster status` shows the next step"));
         }
         Ok(Exit::Done)
     }

@@ -47,7 +47,8 @@ pub async fn drive(host: Arc<Host>) {
         presence.mark_unchanged();
         let view = host.node().ring.load_full();
         let specs = view.buckets.shards(&host.bucket);
-        let Some(plan) = view.buckets.resharding(&host.bucket).filter(|plan| plan.is_running()) else {
+        let plan = view.buckets.resharding(&host.bucket);
+        let Some(plan) = plan.filter(|plan| plan.is_running() && !view.buckets.is_held(&host.bucket)) else {
             drop(view);
             if presence.changed().await.is_err() {
                 return;

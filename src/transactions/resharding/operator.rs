@@ -1,4 +1,4 @@
-//! Checks, starts and cancels a resharding for an operator.
+//! Checks, starts and cancels a resharding for an operator, and ends the hold of a bucket.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kv_coordination::api::Session;
-use kv_coordination::registry::{self, ReshardStep};
+use kv_coordination::registry::{self, HoldDecision, ReshardStep};
 use kv_core::id::StoreId;
 use kv_core::request::Failure;
 use kv_core::shard::ShardSpec;
@@ -46,6 +46,8 @@ impl Transactions {
                     Ok(ReshardPlan { began: Some(began), ..plan })
                 }
                 ReshardCommand::Cancel => self.cancel(&**session, &bucket).await,
+                ReshardCommand::Adopt => self.end_hold(&**session, &bucket, HoldDecision::Adopt).await,
+                ReshardCommand::Discard => self.end_hold(&**session, &bucket, HoldDecision::Discard).await,
             }
         };
         timeout(self.patience(), run).await.unwrap_or_else(|_| {
@@ -152,6 +154,17 @@ impl Transactions {
         }));
         disks.sort_unstable_by_key(|disk| disk.node);
         disks
+    }
+
+    async fn end_hold(
+        &self,
+        session: &dyn Session,
+        bucket: &str,
+        decision: HoldDecision,
+    ) -> Result<ReshardPlan, Failure> {
+        let ended = registry::end_hold(session, bucket, decision, self.node().env.wall_ms()).await;
+        self.await_epoch(ended.map_err(|error| self.write_failure(error))?).await;
+        Ok(ReshardPlan::default())
     }
 
     async fn cancel(&self, session: &dyn Session, bucket: &str) -> Result<ReshardPlan, Failure> {

@@ -222,6 +222,9 @@ impl RequestSlot {
         }
         let host = &self.group.host;
         let view = host.node().ring.load();
+        if view.buckets.is_held(&host.bucket) {
+            return Err(self.held());
+        }
         let bucket = view.buckets.settings(&host.bucket);
         let sizes_of = if kind == Kind::Read { read_sizes } else { write_sizes };
         let sizes = sizes_of(options, bucket, host.quorum_base(&view))?;
@@ -233,6 +236,17 @@ impl RequestSlot {
             may_be_stale: sizes.needed == 1 && sizes.n > 1 && !sizes.is_strict() && request.tracker.is_none(),
             has_read_lease: view.has_read_lease(bucket),
         })
+    }
+
+    #[cold]
+    fn held(&self) -> Failure {
+        let host = &self.group.host;
+        let reason = format!(
+            "bucket {} is held after a recovery, and the request was not run; an operator must take the step that \
+             `kv-cli cluster status` names",
+            host.bucket_name()
+        );
+        Failure::Unavailable { node: host.node().config.node.id, reason }
     }
 
     /// Gives the request its sequence number. Returns whether the slot's previous request is still pending.

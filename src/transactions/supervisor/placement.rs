@@ -48,7 +48,7 @@ impl Supervisor {
     /// Takes the step that is due, if any.
     pub(super) async fn place(&mut self, spec: &GroupSpec) -> Result<(), String> {
         self.sweep().await?;
-        let is_active = matches!(spec.phase, Phase::Active | Phase::Closing);
+        let is_active = matches!(spec.phase, Phase::Active | Phase::Closing) && !self.host.is_held();
         if is_active && self.group.is_founding(spec) {
             return self.found(spec).await;
         }

@@ -123,7 +123,7 @@ pub async fn of_recovery(node: &NodeHandle, options: &str) -> Vec<Problem> {
     let advise = if node.ring.load().ring.members().len() == 1 { steps::advise_only_node } else { steps::advise };
     let problems = node.problems().await.into_iter().filter_map(|problem| {
         let severity = match problem.step {
-            Step::AcceptLoss => Severity::Critical,
+            Step::AcceptLoss | Step::AdoptShards { .. } => Severity::Critical,
             Step::ReplaceDisk { .. } | Step::SetVoters { .. } | Step::Dismiss { .. } => Severity::Warning,
             Step::RepairNetwork { .. } | Step::JoinNodes { .. } => Severity::Warning,
             _ => return None,

@@ -49,6 +49,12 @@ pub trait LastKnown: Send + Sync {
     /// Replaces the saved state. The receiver completes once it is durable. Called on an event loop, so it must not
     /// block.
     fn save(&self, membership: Membership, users: Arc<Users>) -> oneshot::Receiver<()>;
+
+    /// The membership that was saved last. Called once, before any `save`.
+    #[doc(hidden)]
+    fn recall(&self) -> Option<Membership> {
+        None
+    }
 }
 
 /// Receives the watcher's events. Called on an event loop, so it must not block.

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_coordination::Membership;
 use kv_coordination::api::{self, Session, SessionState, Watch};
 use kv_coordination::registry::{self, Admitted, Cordons, Error, RateLimits, View};
 use kv_coordination::watch::Watched;
@@ -68,6 +69,7 @@ pub(super) async fn hold_sessions(parts: WatcherParts) {
     let mut watcher = Watcher {
         backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
         rng: parts.env.rng(PLACE, Purpose::Reconnect),
+        known: parts.last_known.recall(),
         published: None,
         adopted: None,
         are_users_kept: true,
@@ -106,6 +108,8 @@ struct Watcher {
     parts: WatcherParts,
     backoff: Backoff,
     rng: StdRng,
+    /// The last ring of this store, which may be from an earlier start.
+    known: Option<Membership>,
     /// The newest epoch passed to the `RingManager`.
     published: Option<Epoch>,
     /// The newest epoch for which no work under an older ring remains.
@@ -222,13 +226,21 @@ impl Watcher {
             self.publish_users(session).await?;
             let (parts, epoch) = (&self.parts, view.ring.epoch);
             if self.published != Some(epoch) {
+                // This comes first, because the last ring is the only evidence of those shards, and is about to go.
+                if !mutant!(ForgetNewerShards)
+                    && let Some(known) = &self.known
+                    && registry::hold_forgotten_shards(session, &view, known, start.store).await?
+                {
+                    continue;
+                }
                 let membership = view.membership();
                 if !parts.listener.accept_ring(&membership) {
                     divergence::publish_loss(session, admitted.node, parts.env.wall_ms()).await?;
                     return Err(SessionEnd::Diverged);
                 }
                 parts.ring_manager.send(NewMembership(membership.clone())).await??;
-                drop(parts.last_known.save(membership, parts.users.load_full()));
+                drop(parts.last_known.save(membership.clone(), parts.users.load_full()));
+                self.known = Some(membership);
                 self.published = Some(epoch);
             }
             if !self.compared && !parts.config.node.joins() {

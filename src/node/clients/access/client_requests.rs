@@ -107,6 +107,8 @@ impl NodeHandle {
                             Some(format!("reshard {:?} to {shards}", request.bucket))
                         }
                         ReshardCommand::Cancel => Some(format!("cancel the resharding of {:?}", request.bucket)),
+                        ReshardCommand::Adopt => Some(format!("adopt the held shards of {:?}", request.bucket)),
+                        ReshardCommand::Discard => Some(format!("discard the held shards of {:?}", request.bucket)),
                     };
                     let plan = self.redis.groups.get()?.reshard(request).await?;
                     action.inspect(|action| caller.began(action));

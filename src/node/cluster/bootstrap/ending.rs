@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_coordination::registry::Verdict;
+use kv_coordination::registry::{Verdict, discard_membership};
 use kv_core::id::{NodeId, StoreId};
 use kv_storage::StorageError;
 use kv_storage::home::Home;
@@ -71,7 +71,7 @@ impl Ending {
         match self {
             Ending::RolledBack { .. } => home.set_aside_old_copy(fresh)?,
             // The Raft replica discards its own state, if necessary.
-            &Ending::DIVERGED => home.save_ring(&[])?,
+            &Ending::DIVERGED => home.save_ring(&discard_membership(&home.load_ring().unwrap_or_default()))?,
             Ending::Recovered { generation } => home.rejoin_coordination(*generation)?,
             Ending::RoomAgain | Ending::Covered => {}
             Ending::Left { .. } | Ending::GiveUp(_) => return Ok(false),

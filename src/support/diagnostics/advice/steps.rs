@@ -11,8 +11,11 @@ use super::format::quoted;
 /// `cluster` holds the connection options to repeat in suggested commands.
 pub fn advise(problem: &Problem, cluster: &str) -> Advice {
     let mut details = vec![format!("Next, {}", instruction(&problem.step))];
-    details
-        .extend(problem.if_lost.iter().map(|step| format!("If that data is permanently lost, {}", instruction(step))));
+    if let Some(step) = &problem.if_lost {
+        let is_choice = matches!(step, Step::DiscardShards { .. });
+        let condition = if is_choice { "To accept their loss instead" } else { "If that data is permanently lost" };
+        details.push(format!("{condition}, {}", instruction(step)));
+    }
     let steps = [&problem.step].into_iter().chain(&problem.if_lost);
     let commands = steps.filter_map(|step| command(step, cluster)).collect();
     Advice { summary: problem.summary.clone(), details, commands }
@@ -77,6 +80,10 @@ fn instruction(step: &Step) -> String {
         Step::AcceptLoss => "stop the writes to those buckets, and save what is readable with `kv-cli backup`. Then \
                              accept the loss, and restore that backup and the last complete one:"
             .into(),
+        Step::AdoptShards { .. } => "adopt those shards. The present ones are deleted, with any writes that they have \
+                                     taken since the recovery."
+            .into(),
+        Step::DiscardShards { .. } => "discard them. The bucket then continues from its older state:".into(),
         Step::Dismiss { .. } => {
             "restore a backup if keys are missing or outdated. Earlier backups are kept until you dismiss this:".into()
         }
@@ -104,6 +111,8 @@ fn command(step: &Step, cluster: &str) -> Option<String> {
         Step::RecoverCoordination => "kv-server recover --config FILE".into(),
         Step::Forget { store, .. } => format!("kv-cli{cluster} cluster forget {store}"),
         Step::AcceptLoss => format!("kv-cli{cluster} cluster commit --accept-loss"),
+        Step::AdoptShards { bucket } => format!("kv-cli{cluster} bucket shards {} --adopt", quoted(bucket)),
+        Step::DiscardShards { bucket } => format!("kv-cli{cluster} bucket shards {} --discard", quoted(bucket)),
         Step::Dismiss { path } => format!("kv-cli{cluster} coord delete {} --force", quoted(path)),
         Step::JoinNodes { needed, fallbacks } => {
             // A placeholder stands for each node that has yet to be started.
