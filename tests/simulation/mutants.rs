@@ -83,7 +83,8 @@ const SHARED_PAGES: &[Mutant] = &[Mutant::KeepChangesOfFailedStep, Mutant::SkipD
 
 const ARCHIVE: &[Mutant] = &[Mutant::HideArchiveGap, Mutant::ArchiveUncommittedBatch];
 
-const RESHARDING: &[Mutant] = &[Mutant::SkipReshardTail, Mutant::RetryInChild, Mutant::SwapWithoutCheck];
+const RESHARDING: &[Mutant] =
+    &[Mutant::SkipReshardTail, Mutant::RetryInChild, Mutant::SwapWithoutCheck, Mutant::ForgetNewerShards];
 
 fn is_explored(mutant: &Mutant) -> bool {
     [
@@ -223,6 +224,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::SkipReshardTail, &[1]),
     (Mutant::RetryInChild, &[28]),
     (Mutant::SwapWithoutCheck, &[0]),
+    (Mutant::ForgetNewerShards, &[1]),
 ];
 
 /// A plan that exercises the mutated code. The seed determines the rest.
@@ -246,6 +248,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
             plan.habits.pause_max = Duration::from_millis(20);
             plan
         }
+        Mutant::ForgetNewerShards => Plan::undone_resharding(44 * seed + 10_061),
         _ if RESHARDING.contains(&mutant) => Plan::resharding(seed),
         _ if ARCHIVE.contains(&mutant) => {
             let mut plan = Plan { has_lasting_faults: false, ..Plan::explore(20 * seed + 8) }.with_archive();

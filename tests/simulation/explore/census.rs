@@ -11,11 +11,11 @@ use kv::core::key::Key;
 use kv::storage::{Ranges, Space};
 use kv_checkers::history::durability::Event;
 use kv_checkers::history::{What, WriteId};
-use kv_coordination::registry::decode_membership;
+use kv_coordination::registry::recall_membership;
 use kv_core::bucket::BucketSettings;
 use kv_core::recovery::{Losses, ShardId};
 use kv_core::ring::Ring;
-use kv_core::shard::hash_slot;
+use kv_core::shard::{ShardMap, hash_slot};
 use kv_test_support::lock::lock;
 
 use super::durability::values_in;
@@ -75,6 +75,16 @@ impl Contents {
     }
 }
 
+/// By the drive's last ring. Held shards take the place of those that serve.
+fn shards_known_to(drive: &Drive) -> ShardMap {
+    let Some(ring) = drive.cached_ring().and_then(|content| recall_membership(&content)) else {
+        return ShardMap::new();
+    };
+    let mut shards = ring.buckets.groups().clone();
+    shards.extend(ring.buckets.held().iter().map(|(bucket, held)| (bucket.clone(), held.shards.clone())));
+    shards
+}
+
 pub struct Census {
     plan: Rc<Plan>,
     machines: Vec<Arc<Machine>>,
@@ -85,6 +95,8 @@ pub struct Census {
     has_rolled_back: Cell<bool>,
     /// By node, the writes that faults have removed from its disk. A snapshot also erases the evidence of such a fault.
     removed: RefCell<BTreeMap<usize, BTreeMap<WriteId, Option<GroupId>>>>,
+    /// By store and bucket, the most shards that its ring has had at a fault, since the last one that changed its disk.
+    known_shards: RefCell<BTreeMap<StoreId, BTreeMap<String, usize>>>,
 }
 
 impl Census {
@@ -97,6 +109,7 @@ impl Census {
             given_up: RefCell::default(),
             has_rolled_back: Cell::default(),
             removed: RefCell::default(),
+            known_shards: RefCell::default(),
         }
     }
 
@@ -122,7 +135,14 @@ impl Census {
         let writes_of = |node: &usize| self.contents([self.machines[*node].data()]).writes;
         let before = Vec::from_iter(nodes.iter().map(writes_of));
         let mut lost = BTreeMap::from_iter(before.iter().flat_map(BTreeMap::clone));
+        let served = self.serving_groups();
         let result = fault();
+        self.note_known_shards(nodes);
+        let serving = self.serving_groups();
+        if serving != served {
+            // No ring knows the latest shards any more, so their predecessors serve without an accepted loss.
+            self.record(Event::StoreReturned);
+        }
         for (node, mut removed) in nodes.iter().zip(before) {
             let kept = writes_of(node);
             removed.retain(|write, _| !kept.contains_key(write));
@@ -132,9 +152,7 @@ impl Census {
         lost.retain(|write, _| !left.writes.contains_key(write));
         let writes = lost.keys().copied().collect();
         lost.retain(|write, group| match group {
-            // A snapshot can be from before the group that a resharding has created.
-            Some(_) if self.plan.has_resharding && self.has_rolled_back.get() => false,
-            Some(group) => !left.groups.contains(group),
+            Some(group) => !left.groups.contains(group) && serving.as_ref().is_none_or(|known| known.contains(group)),
             None => !self.may_have_primary(&self.keys.borrow()[write], &left.stores),
         });
         self.record(Event::Destroyed { stores: nodes.len(), writes, without_replicas: lost.into_keys().collect() });
@@ -145,17 +163,17 @@ impl Census {
     pub fn roll_back(&self, nodes: &[usize], snapshots: &[Copy], is_declared: bool) {
         self.has_rolled_back.set(true);
         let mut undone = BTreeSet::new();
+        // The snapshots change which groups serve.
+        let before = Vec::from_iter(nodes.iter().map(|node| self.contents([self.machines[*node].data()]).writes));
         self.destroy(nodes, || {
-            for (node, snapshot) in nodes.iter().zip(snapshots) {
+            for ((node, snapshot), mut lost) in nodes.iter().zip(snapshots).zip(before) {
                 let machine = &self.machines[*node];
-                let mut lost = self.contents([machine.data()]).writes;
                 if !is_declared {
                     lost.extend(self.removed.borrow_mut().remove(node).unwrap_or_default());
                 }
                 let was_lost = machine.lacks_disk();
                 machine.drive.restore(snapshot);
-                // With a resharding, the snapshot can also be from before the group that has lost its replicas.
-                if (was_lost || self.plan.has_resharding) && machine.has_joined() {
+                if was_lost && machine.has_joined() {
                     self.record(Event::StoreReturned);
                 }
                 let left = self.contents([machine.data()]).writes;
@@ -219,11 +237,63 @@ impl Census {
         if !self.plan.has_resharding {
             return None;
         }
-        let cached = self.machines.iter().filter_map(|machine| machine.data().cached_ring());
-        let memberships = cached.filter_map(|content| Some(decode_membership(&content).ok()?.0));
-        let newest = memberships.max_by_key(|membership| membership.epoch)?;
-        let shards = newest.buckets.groups().values().flat_map(|shards| shards.iter());
-        Some(shards.map(|shard| shard.group.id.to_be_bytes()).collect())
+        Some(self.latest_shards().values().flatten().map(|shard| shard.group.id.to_be_bytes()).collect())
+    }
+
+    /// The number of shards only grows, whereas epochs repeat after a rollback.
+    fn latest_shards(&self) -> ShardMap {
+        let drives = self.machines.iter().map(|machine| machine.data());
+        let drives = drives.filter(|drive| drive.store().is_some_and(|store| !self.is_given_up(store)));
+        let mut all = Vec::from_iter(drives.flat_map(|drive| shards_known_to(&drive)));
+        all.sort_by_key(|(_, shards)| shards.len());
+        all.into_iter().collect()
+    }
+
+    fn note_known_shards(&self, changed: &[usize]) {
+        let mut known = self.known_shards.borrow_mut();
+        for (node, machine) in self.machines.iter().enumerate() {
+            let drive = machine.data();
+            let Some(store) = drive.store() else { continue };
+            let counts = known.entry(store).or_default();
+            if changed.contains(&node) {
+                counts.clear();
+            }
+            for (bucket, shards) in shards_known_to(&drive) {
+                let count = counts.entry(bucket).or_default();
+                *count = shards.len().max(*count);
+            }
+        }
+    }
+
+    /// A ring never overrules newer shards: a bucket has those that a member knew, unless the operator has discarded
+    /// them. Call it with the healthy ring.
+    pub fn check_known_shards(&self, ring: &Ring) -> Result<(), String> {
+        let latest = self.latest_shards();
+        let known = self.known_shards.borrow();
+        for member in ring.members().iter().filter(|member| !self.is_given_up(member.store)) {
+            for (bucket, count) in known.get(&member.store).into_iter().flatten() {
+                if latest.get(bucket).map_or(0, Vec::len) < *count {
+                    return Err(format!("bucket {bucket} has lost the {count} shards that node {} knew", member.node));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// An adoption gives up only the writes that no disk has in the adopted shards.
+    pub fn end_hold(&self, bucket: &str, is_adopted: bool) {
+        let kept = if is_adopted { self.remaining().writes } else { BTreeMap::new() };
+        let keys = self.keys.borrow();
+        let lost = keys.iter().filter(|(write, key)| key.bucket == bucket && !kept.contains_key(write));
+        self.record(Event::LossAccepted(lost.map(|(write, _)| *write).collect()));
+        // Either choice can undo deletes.
+        self.record(Event::RolledBack(BTreeSet::new()));
+        self.record(Event::HistoryAbandoned);
+        if !is_adopted {
+            for counts in self.known_shards.borrow_mut().values_mut() {
+                counts.remove(bucket);
+            }
+        }
     }
 
     /// Records which of the writes so far an operator gives up.
@@ -244,9 +314,12 @@ impl Census {
     /// Snapshots and cut journals leave every store usable, so only the cluster itself can have given one up.
     fn may_need_acceptance(&self) -> bool {
         let counts = self.recorder.counts();
-        let faults = [Kind::BadBlocks, Kind::DamageTable, Kind::LoseDisks].map(Kind::label);
+        let faults = [Kind::BadBlocks, Kind::DamageTable, Kind::LoseDisks, Kind::KeepOutdatedVoter].map(Kind::label);
         !self.plan.deeds.is_empty()
             || counts.contains_key("step: ReplaceDisk")
+            // A snapshot can be from before the groups that the bucket continues with.
+            || counts.contains_key("step: AdoptShards")
+            || counts.contains_key("step: DiscardShards")
             || faults.iter().any(|fault| counts.contains_key(fault))
     }
 

@@ -11,7 +11,8 @@
 //! One run in 40 has [`cluster_clients`] in place of the other Redis workloads, another has [`databases`] and [`moves`]
 //! between them, and a third [`tenants`]. One in ten adds [`large_values`], another [`indexes`] and [`panics`], and a
 //! third [`shared_pages`]. A quarter of those kill a single node that does not fsync. Two runs in seven also have an
-//! [`archive`], and three in eleven a [`resharding`].
+//! [`archive`], and three in eleven a [`resharding`]. One run in 44 returns the coordination service to a state from
+//! before its reshardings.
 //!
 //! [`search`] runs fresh seeds in parallel. Any change to the nodes or the plans changes what a seed does in detail.
 

@@ -54,6 +54,7 @@ const RECORDED_SEEDS: u64 = 10_000;
 /// The names of everything that a seed may inject.
 pub fn labels() -> impl Iterator<Item = String> {
     let faults = Kind::ALL.into_iter().chain(TRANSIENT_FAULTS).chain(Kind::DESTRUCTIVE).chain([Kind::StepClocks]);
+    let faults = faults.chain(Kind::METADATA_ROLLBACKS);
     let faults = faults.chain(NetworkFault::ALL.map(Kind::Network)).map(Kind::label);
     let losses = [Fault::Wipe, Fault::Rollback].map(|fault| format!("fault: {fault:?}"));
     let replication = [Deed::RaiseReplication, Deed::LowerReplication, Deed::TurnBackReplication];
@@ -68,9 +69,34 @@ impl Plan {
         if seed < RECORDED_SEEDS {
             return plan;
         }
+        if seed % 44 == 29 {
+            return Plan::undone_resharding(seed);
+        }
         let plan = if matches!(seed % 7, 2 | 5) { plan.with_archive() } else { plan };
         let is_forced = number("KV_SIM_RESHARD").is_some() || super::FAILED_WITH_RESHARDING.contains(&seed);
         if matches!(seed % 11, 1 | 4 | 7) || is_forced { plan.with_resharding() } else { plan }
+    }
+
+    /// The coordination service returns to a state from before the reshardings, which other nodes have seen.
+    pub fn undone_resharding(seed: u64) -> Plan {
+        let rng = &mut StdRng::seed_from_u64(seed ^ 0x756e_646f);
+        let mut plan = Plan::of(seed);
+        plan.nodes = pick(rng, &[4, 5]);
+        let rollback = pick(rng, &Kind::METADATA_ROLLBACKS);
+        plan.set_faults(&[rollback, rollback, rollback, pick(rng, &Kind::ALL)]);
+        plan.temper.destructive_max = 1;
+        plan.temper.pause_max = Duration::from_secs(1);
+        plan.temper.fault_min = Duration::from_millis(500);
+        plan.temper.fault_max = Duration::from_secs(5);
+        plan.habits.duration = Duration::from_secs(12);
+        plan.habits.pause_max = millis(rng, 100..400);
+        plan.habits.characters = &[];
+        plan.repair_ms = Some(rng.random_range(2000..6000));
+        let replication = pick(rng, &[3, plan.nodes as u8]);
+        let buckets = buckets(rng, replication, false);
+        let snapshots = SnapshotUse { precedes_restart: false, is_declared: rng.random() };
+        plan.exploration = Some(Exploration { is_destructive: true, snapshots, partitions: 4, replication, buckets });
+        plan.with_resharding()
     }
 
     pub fn with_archive(self) -> Plan {

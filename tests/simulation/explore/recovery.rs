@@ -19,6 +19,7 @@ use kv_checkers::history::What;
 use kv_core::recovery::{Problem, Step};
 use kv_test_support::inspection::healthy_ring;
 use kv_test_support::lock::lock;
+use kv_wire::resharding::ReshardCommand;
 use tokio::time::{Instant, sleep};
 
 use super::census::Census;
@@ -41,6 +42,8 @@ const TIMEOUT: Duration = Duration::from_secs(45);
 pub fn labels() -> impl Iterator<Item = String> {
     let manual = [
         "AcceptLoss",
+        "AdoptShards",
+        "DiscardShards",
         "Dismiss",
         "Forget",
         "JoinNodes",
@@ -83,6 +86,8 @@ pub struct Recovery {
     unusable: RefCell<BTreeSet<StoreId>>,
     /// To accept a different loss is a new step.
     accepted_losses: RefCell<BTreeSet<String>>,
+    /// The operator's choice for a held bucket.
+    discards_shards: bool,
 }
 
 impl Recovery {
@@ -94,6 +99,7 @@ impl Recovery {
             pending: RefCell::default(),
             unusable: RefCell::default(),
             accepted_losses: RefCell::default(),
+            discards_shards: cluster.plan.seed % 5 == 4,
         }
     }
 
@@ -226,6 +232,7 @@ impl Recovery {
     fn is_lost(&self, problem: &Problem, status: &Status) -> bool {
         match (&problem.step, &problem.if_lost) {
             (_, Some(Step::Forget { node, store })) => self.usable_store(*node) != Some(*store),
+            (Step::AdoptShards { .. }, _) => self.discards_shards,
             // A node that runs although its store is missed has another one.
             (Step::Start { node }, Some(Step::AcceptLoss)) if self.machine(*node).is_serving() => true,
             (Step::Start { node } | Step::UseSnapshot { node }, _) => self.usable_store(*node).is_none(),
@@ -270,6 +277,14 @@ impl Recovery {
             Step::AcceptLoss => requests::accept_loss(status, &self.census).await.map(|loss| {
                 self.accepted_losses.borrow_mut().insert(loss);
             }),
+            Step::AdoptShards { bucket } => {
+                self.census.end_hold(bucket, true);
+                requests::end_hold(status, bucket, ReshardCommand::Adopt).await
+            }
+            Step::DiscardShards { bucket } => {
+                self.census.end_hold(bucket, false);
+                requests::end_hold(status, bucket, ReshardCommand::Discard).await
+            }
             Step::Dismiss { path } => requests::dismiss(status, path, &self.recorder).await,
             Step::Forget { store, .. } => requests::forget(status, *store).await,
             Step::JoinNodes { needed, fallbacks } => self.join_nodes(status, usize::from(*needed), fallbacks).await,
@@ -315,6 +330,7 @@ impl Recovery {
                 return Err(format!("node {node} has a damaged store"));
             }
             requests::check_shards(status).await?;
+            self.census.check_known_shards(&ring)?;
             self.census.note_returned_stores(&ring);
             workload.read_all(&status.client, status.node).await
         };

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::large_values;
 use crate::cluster::TRANSACTIONAL_DATABASE;
+use crate::nemesis::Kind;
 use crate::plan::Plan;
 use crate::recorder::Recorder;
 
@@ -46,6 +47,8 @@ pub struct Resharder {
     seed: u64,
     duration: Duration,
     buckets: Vec<String>,
+    /// The fault that must have taken its first snapshot before any resharding begins.
+    awaited: Option<Kind>,
     recorder: Arc<Recorder>,
     seen: RefCell<BTreeSet<(Epoch, ReshardPhase)>>,
     difference: RefCell<Option<String>>,
@@ -66,6 +69,7 @@ impl Resharder {
             seed: plan.seed,
             duration: plan.duration(),
             buckets,
+            awaited: Kind::METADATA_ROLLBACKS.into_iter().find(|kind| plan.temper.faults.contains(kind)),
             recorder,
             seen: RefCell::default(),
             difference: RefCell::default(),
@@ -77,6 +81,9 @@ impl Resharder {
         let end = Instant::now() + self.duration;
         while let Some(bucket) = self.buckets.choose(rng).filter(|_| Instant::now() < end) {
             sleep(POLL).await;
+            if self.awaited.is_some_and(|kind| !self.recorder.counts().contains_key(&kind.label())) {
+                continue;
+            }
             let Some(reports) = self.observe(client).await else { continue };
             let running = reports.iter().find(|report| report.bucket == *bucket && is_running(report));
             let command = match running {

@@ -8,7 +8,7 @@ use kv_test_support::lock::lock;
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
-use super::{Ending, Nemesis};
+use super::{Ending, Nemesis, VOTERS};
 use crate::cluster::SimCluster;
 use crate::damage::Keyspace;
 use crate::home::Copy;
@@ -27,11 +27,17 @@ const KEYSPACES: [(Keyspace, u32); 6] = [
 pub struct Snapshots {
     nodes: Vec<usize>,
     taken: Vec<Copy>,
+    /// The nodes that lose their disks at that moment.
+    lost: Vec<usize>,
 }
 
 impl Snapshots {
     pub fn of(nodes: Vec<usize>) -> Snapshots {
-        Snapshots { nodes, taken: vec![] }
+        Snapshots { nodes, taken: vec![], lost: vec![] }
+    }
+
+    pub fn of_last_voter(voter: usize) -> Snapshots {
+        Snapshots { lost: (0..VOTERS).filter(|other| *other != voter).collect(), ..Snapshots::of(vec![voter]) }
     }
 
     pub fn is_complete(&self) -> bool {
@@ -82,14 +88,18 @@ impl Nemesis {
         if !(0..count).any(|node| !nodes.contains(&node) && cluster.nodes[node].machine.drive.has_ring()) {
             return None;
         }
+        self.wipe(sim, cluster, &nodes);
+        (!nodes.is_empty()).then_some(Ending::Restart(nodes))
+    }
+
+    fn wipe(&mut self, sim: &mut turmoil::Sim, cluster: &mut SimCluster, nodes: &[usize]) {
         self.lost_disks += nodes.len();
-        for &node in &nodes {
+        for &node in nodes {
             cluster.stop(sim, node, Fault::Crash, &mut self.rng);
             self.record_loss(cluster, node, Fault::Wipe, "loses its disk");
             cluster.nodes[node].is_dead = self.rng.random();
         }
-        cluster.census.destroy(&nodes, || nodes.iter().for_each(|node| cluster.nodes[*node].machine.lose_disk()));
-        (!nodes.is_empty()).then_some(Ending::Restart(nodes))
+        cluster.census.destroy(nodes, || nodes.iter().for_each(|node| cluster.nodes[*node].machine.lose_disk()));
     }
 
     /// Takes the next snapshot, or restores them all.
@@ -109,7 +119,10 @@ impl Nemesis {
             }
             return Ending::Snapshots(snapshots);
         }
-        let Snapshots { nodes, taken } = snapshots;
+        let Snapshots { nodes, taken, lost } = snapshots;
+        if !lost.is_empty() {
+            self.wipe(sim, cluster, &lost);
+        }
         for &node in &nodes {
             cluster.stop(sim, node, Fault::Crash, &mut self.rng);
             self.record_loss(cluster, node, Fault::Rollback, "returns to its snapshot");
@@ -119,7 +132,7 @@ impl Nemesis {
             cluster.nodes[node].machine.drive.declare_snapshot(sim.elapsed());
             cluster.recorder.count("operator: declares a snapshot");
         }
-        Ending::Restart(nodes)
+        Ending::Restart([nodes, lost].concat())
     }
 
     /// Any number of nodes in a destructive run. Otherwise one.

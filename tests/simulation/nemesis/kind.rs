@@ -52,6 +52,10 @@ pub enum Kind {
     RestoreSnapshot,
     /// All nodes return to such snapshots, which were taken a moment apart.
     RestoreAllSnapshots,
+    /// Only the voters do, so the other nodes know a later ring than the coordination service.
+    RestoreVoterSnapshots,
+    /// One voter does, and the others lose their disks. The operator then recovers from that voter.
+    KeepOutdatedVoter,
     /// A wall clock jumps to a random offset.
     SetClock,
     /// The first node's clock jumps far ahead.
@@ -128,6 +132,9 @@ impl Kind {
 
     pub const DESTRUCTIVE: [Kind; 5] =
         [Kind::BadBlocks, Kind::CutJournals, Kind::LoseDisks, Kind::RestoreSnapshot, Kind::RestoreAllSnapshots];
+
+    /// The destructive faults that return only the coordination service to an earlier state.
+    pub const METADATA_ROLLBACKS: [Kind; 2] = [Kind::RestoreVoterSnapshots, Kind::KeepOutdatedVoter];
 
     /// The faults that random plans draw from. The others occur only in plans that name them.
     pub const ALL: [Kind; 15] = [

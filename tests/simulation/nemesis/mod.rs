@@ -32,7 +32,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const DESTRUCTION_START: Duration = Duration::from_secs(5);
 const SNAPSHOT_GAP_MAX: Duration = Duration::from_millis(600);
 /// The number of Raft voters. They are the first nodes.
-const VOTERS: usize = 3;
+pub const VOTERS: usize = 3;
 /// The minimum message latency in a healthy network.
 pub const LATENCY_MIN: Duration = Duration::from_millis(1);
 /// The maximum message latency in a healthy network.
@@ -197,7 +197,7 @@ impl Nemesis {
         }
         let name = format!("strike{}", self.strikes);
         let Some(&kind) = self.temper.faults.choose(&mut self.rng).filter(|_| self.part.has(&name)) else { return };
-        let is_destructive = Kind::DESTRUCTIVE.contains(&kind);
+        let is_destructive = Kind::DESTRUCTIVE.contains(&kind) || Kind::METADATA_ROLLBACKS.contains(&kind);
         if is_destructive && (self.temper.destructive_max == 0 || now < DESTRUCTION_START) {
             return;
         }

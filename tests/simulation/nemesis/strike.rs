@@ -67,6 +67,13 @@ impl Nemesis {
                 nodes.shuffle(&mut self.rng);
                 Some(self.advance_snapshots(sim, cluster, Snapshots::of(nodes)))
             }
+            Kind::RestoreVoterSnapshots => {
+                Some(self.advance_snapshots(sim, cluster, Snapshots::of((0..VOTERS).collect())))
+            }
+            Kind::KeepOutdatedVoter => {
+                let snapshots = Snapshots::of_last_voter(self.rng.random_range(0..VOTERS));
+                Some(self.advance_snapshots(sim, cluster, snapshots))
+            }
             Kind::RollingRestart => {
                 cluster.nodes.get(self.strikes as usize - 1)?.machine.request_restart(self.lasting());
                 None

@@ -11,6 +11,7 @@ use rand::rngs::StdRng;
 
 use crate::cluster::SimCluster;
 use crate::machine::Machine;
+use crate::nemesis::{Kind, VOTERS};
 
 pub fn index(node: NodeId) -> usize {
     node.0 as usize - 1
@@ -63,7 +64,9 @@ fn recover_coordination(sim: &mut turmoil::Sim, cluster: &mut SimCluster) -> Res
     for node in 0..cluster.nodes.len() {
         stop(sim, cluster, node);
     }
-    let logs = cluster.nodes.iter().enumerate().filter_map(|(index, node)| {
+    // This operator overlooks that a learner can have the latest log.
+    let candidates = if cluster.plan.temper.faults.contains(&Kind::KeepOutdatedVoter) { VOTERS } else { usize::MAX };
+    let logs = cluster.nodes.iter().take(candidates).enumerate().filter_map(|(index, node)| {
         let identity = node.machine.drive.directory.identity().filter(|identity| identity.coordination_made)?;
         let survey = survey(node.machine.drive.file.open().ok()?).ok()?;
         Some((survey.generation.max(identity.generation), survey.last, index, identity.store))

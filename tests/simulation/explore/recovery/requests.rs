@@ -12,6 +12,7 @@ use kv_checkers::history::What;
 use kv_checkers::history::durability::Event;
 use kv_coordination::registry::losses::LossRecord;
 use kv_wire::client::{ClientRequest, ClientResponse};
+use kv_wire::resharding::{ReshardCommand, ReshardRequest};
 use serde_json::json;
 
 use super::Status;
@@ -62,6 +63,11 @@ pub async fn accept_loss(Status { node, client, .. }: &Status, census: &Census) 
     let description = losses.to_string();
     client.request(Some(*node), ClientRequest::AcceptLoss(losses)).await?;
     Ok(description)
+}
+
+pub async fn end_hold(status: &Status, bucket: &str, command: ReshardCommand) -> Result<(), ClientError> {
+    let request = ClientRequest::Reshard(ReshardRequest { bucket: bucket.into(), command });
+    status.client.request(Some(status.node), request).await.map(drop)
 }
 
 pub async fn dismiss(status: &Status, path: &str, recorder: &Recorder) -> Result<(), ClientError> {
