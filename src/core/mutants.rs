@@ -190,6 +190,15 @@ pub enum Mutant {
     /// The reader of a shard's history returns batches that are not committed.
     #[cfg(feature = "mutants")]
     ArchiveUncommittedBatch,
+    /// A restore takes the highest time for the end of an archive, although the clock was set back afterwards.
+    #[cfg(feature = "mutants")]
+    LatestByClock,
+    /// A restore takes a time that the clock has shown twice from the first era that has it.
+    #[cfg(feature = "mutants")]
+    AcceptRepeatedTime,
+    /// Each bucket's part of a `FLUSHALL` gets an ID of its own.
+    #[cfg(feature = "mutants")]
+    SplitFlushAll,
     /// The children of a sealed shard do not take its last writes, and are checked against an earlier state.
     #[cfg(feature = "mutants")]
     SkipReshardTail,

@@ -9,6 +9,7 @@
 
 pub(crate) mod base;
 pub(crate) mod batches;
+pub mod pages;
 pub mod replay;
 pub(crate) mod retention;
 

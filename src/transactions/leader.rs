@@ -153,6 +153,7 @@ impl Leader {
             has_older_nodes: !host.node().redis.gate.allows(Feature::Version6),
             allows_version_8: host.node().redis.gate.allows(Feature::Version8),
             allows_version_9: host.node().redis.gate.allows(Feature::Version9),
+            marks_flushes: host.node().redis.gate.allows(Feature::Version10),
             records_cross_slot: !is_disk_full && host.node().redis.gate.allows(Feature::Version10),
         }
     }

@@ -7,6 +7,11 @@ use kv_core::id::ClusterId;
 use kv_core::shard::SlotRange;
 use serde::{Deserialize, Serialize};
 
+/// The reason of a [`HistoryResponse::Gap`] if the position's time is ahead of the node's clock.
+pub const CLOCK_SET_BACK: &str = "the cluster's clock was set back";
+/// The znode with the last [`OrdinaryFlush`], as JSON.
+pub const ORDINARY_FLUSH: &str = "/kv/ordinary-flush";
+
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct HistoryRequest {
     /// A new cluster at the same address can have the same group IDs.
@@ -98,6 +103,21 @@ pub struct Flush {
     /// The one that it has discarded.
     pub namespace: u64,
     pub had_keys: bool,
+}
+
+/// A `FLUSHDB` or `FLUSHALL` that has several parts. The batch of each part records it. Since version 10.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FlushCommand {
+    pub id: u64,
+    /// Its transactional buckets, and the ordinary ones in which it has found keys.
+    pub buckets: Vec<String>,
+}
+
+/// A flush that has found keys in an ordinary bucket, which has no log to record that.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct OrdinaryFlush {
+    pub command: FlushCommand,
+    pub time_ms: u64,
 }
 
 impl HistoryResponse {

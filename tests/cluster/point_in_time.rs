@@ -12,8 +12,9 @@ use kv_archive::time::format_ms;
 use kv_cli_runtime::now_ms;
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::cli::{cli, cli_json};
+use kv_test_support::files::append;
 use kv_test_support::nodes::{GATEWAY, Nodes};
-use kv_test_support::programs::{Outcome, Process, run};
+use kv_test_support::programs::{Outcome, Process, Release, run};
 use kv_test_support::resp::{Redis, Reply, leaves};
 use kv_test_support::wait::{SOON, until, until_true, within};
 use rustix::process::{Pid, Signal, kill_process};
@@ -220,8 +221,8 @@ async fn a_new_cluster_gets_the_keys_indexes_functions_and_ttls_of_a_moment() {
     let new = Nodes::start(1).await;
     let place = nodes.cluster.path("shop").display().to_string();
     let (code, stdout, stderr) = outcome(&new, &format!("restore {place} --at {time}"));
-    assert_eq!(code, 0, "{stdout}{stderr}");
-    assert_contains(&stderr, &[&time, "as in the backup of"]);
+    assert_eq!(code, 2, "{stdout}{stderr}");
+    assert_contains(&stderr, &[&time, "may lack keys of bucket carts (not transactional, so as in the backup of"]);
     let mut redis = new.connect(1).await;
     for (command, reply) in [("FCALL answer 0", "42"), ("ZCARD ranks", "500"), ("DBSIZE", "54"), ("GET lease", "x")] {
         redis.expect(command, reply).await;
@@ -409,22 +410,93 @@ async fn a_flush_is_undone_without_its_neighbours_and_only_if_it_is_the_last() {
 }
 
 #[tokio::test]
-async fn a_flushall_is_undone_on_both_sides_of_a_large_ordinary_database() {
+async fn an_ordinary_database_is_reported_only_if_it_had_keys() {
     let nodes = Nodes::start_single_transactional().await;
     cli(&nodes, "bucket set db1 transactions=false");
-    cli(&nodes, "bucket set db2 transactions=true");
     let archiver = Archiver::start(&nodes, "").await;
     let mut redis = nodes.connect(1).await;
-    redis.expect("SET precious 0; SELECT 2; SET precious 2; SELECT 1", "OK").await;
-    for batch in 0..25 {
-        redis.pipeline(&Vec::from_iter((0..1000).map(|number| format!("SET key-{batch}-{number} 1")))).await;
-    }
-    redis.expect("DBSIZE", "25000").await;
+    redis.expect("SET precious 0; FLUSHALL", "OK").await;
+    assert_contains(&cli(&nodes, "restore shop --before-flush --check"), &["verified: 1 key"]);
+    cli(&nodes, "restore shop --at latest --check");
+
+    redis.expect("SET precious 0; SELECT 1; SET precious 1", "OK").await;
+    assert_refused(&nodes, "restore shop --at now --check", &["may lack keys of bucket db1 (not transactional"]);
     redis.expect("FLUSHALL", "OK").await;
-    assert_eq!(cli_json(&nodes, "restore shop --before-flush")["keys"], 2);
-    redis.expect("SELECT 0; GET precious", "0").await;
-    redis.expect("SELECT 2; GET precious", "2").await;
+    let flushed = moment().await;
+    redis.expect("SET precious 1; FLUSHDB", "OK").await;
+    assert_refused(&nodes, "restore shop --before-flush", &["--bucket db1"]);
+    let command = format!("restore shop --before-flush --at {flushed} --check");
+    assert_refused(&nodes, &command, &["may lack keys of bucket db1 (it is not transactional"]);
     archiver.stop().await;
+}
+
+#[tokio::test]
+async fn an_idle_archiver_writes_only_for_a_reader() {
+    let nodes = Nodes::start_single_transactional().await;
+    let _archiver = Archiver::start(&nodes, "").await;
+    until_true("two rounds pass without a new head", async || {
+        let heads = files(&nodes, "head");
+        await_archived(&nodes).await;
+        await_archived(&nodes).await;
+        files(&nodes, "head") == heads
+    })
+    .await;
+    cli(&nodes, &format!("restore shop --at {} --check", moment().await));
+}
+
+#[tokio::test]
+#[ignore = "a measurement for the manual, which takes four minutes"]
+async fn count_requests() {
+    let Some(s3) = S3::start().await else { return };
+    let nodes = Nodes::start_single_transactional().await;
+    let _archiver = Archiver::spawn(&nodes, s3.cli(&nodes, "backup s3://backups/shop --follow"));
+    let mut redis = nodes.connect(1).await;
+    await_archived(&nodes).await;
+    for (is_busy, seconds) in [(true, 60), (false, 150)] {
+        // The first backup, or the last writes, do not count.
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        let (sender, methods) = std::sync::mpsc::channel();
+        s3.set_fault(move |line| {
+            _ = sender.send(line.split(' ').next()?.to_owned());
+            None
+        });
+        let began = std::time::Instant::now();
+        while began.elapsed().as_secs() < seconds {
+            if is_busy {
+                redis.pipeline(&["INCR counter"]).await;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let mut counts = std::collections::BTreeMap::<String, u32>::new();
+        for method in methods.try_iter() {
+            *counts.entry(method).or_default() += 1;
+        }
+        println!("busy: {is_busy}, in {seconds} s: {counts:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_archive_of_the_previous_release_is_restored() {
+    let Some(server) = Release::PREVIOUS.require("kv-server") else { return };
+    let mut nodes = Nodes::prepare(1, "");
+    append(&nodes.cluster.path("cluster.toml"), "[buckets.default]\ntransactions = true\n");
+    nodes.cluster.run_program(1, &server);
+    nodes.run_all().await;
+    let mut redis = nodes.connect(1).await;
+    redis.expect("SET first 1", "OK").await;
+    let program = Release::PREVIOUS.find("kv-cli").unwrap();
+    let archiver = Archiver::spawn(&nodes, nodes.command(&program, &["backup", "shop", "--follow"]));
+    await_archived(&nodes).await;
+    let time = moment().await;
+    redis.expect("SET second 2; FLUSHALL; SET third 3", "OK").await;
+    assert_contains(&cli(&nodes, "restore shop --before-flush --check"), &["verified: 2 keys"]);
+    archiver.stop().await;
+
+    let place = nodes.cluster.path("shop").display().to_string();
+    let new = Nodes::start_single_transactional().await;
+    cli(&new, &format!("restore {place} --at {time}"));
+    new.connect(1).await.expect("KEYS *", "[first]").await;
+    assert_contains(&cli(&new, &format!("export --backup {place} --at latest")), &["third"]);
 }
 
 #[tokio::test]

@@ -61,7 +61,8 @@ impl BackupPlaces {
     pub fn archives(&self, now_ms: u64) -> Vec<ArchiveReport> {
         let report = |(place, record): (&String, &BackupPlace)| {
             let window = record.archive?;
-            let age_s = now_ms.saturating_sub(window.until_ms) / 1000;
+            // An end in the future is from before the clock was set back, and must not look current.
+            let age_s = now_ms.abs_diff(window.until_ms) / 1000;
             let length_s = window.from_ms.map_or(0, |from_ms| window.until_ms.saturating_sub(from_ms) / 1000);
             Some(ArchiveReport { place: place.clone(), window, age_s, length_s })
         };

@@ -13,6 +13,7 @@
 //! | `/kv/restores` | the clusters whose users and znodes were restored here | `kv-cli restore` |
 //! | `/kv/last-backup` | [`LastBackup`]: the time of the newest complete backup | `kv-cli backup` |
 //! | `/kv/backup-places` | [`BackupPlaces`]: the age, pruning and archive of each series | `kv-cli backup` |
+//! | `/kv/ordinary-flush` | the last flush of an ordinary database, for archives | `FLUSHDB`, `FLUSHALL` |
 //! | `/kv/suspended-limits` | the `max_bytes` of the buckets that are being restored | `kv-cli restore` |
 //! | `/kv/rate-limits` | [`RateLimits`] of transfers and anti-entropy | `kv-cli cluster rate` |
 //! | `/kv/cordons` | [`Cordons`]: the nodes that should not lead | `kv-cli cluster cordon` |

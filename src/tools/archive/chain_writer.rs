@@ -3,8 +3,11 @@
 use bytes::Bytes;
 use kv_cli_runtime::CliError;
 use kv_core::msgpack;
-use kv_wire::history::Position;
+use kv_transactions::history::pages::follow_clock;
+use kv_wire::history::{CLOCK_SET_BACK, Position};
+use tokio::time::Instant;
 
+use crate::clock::SetBackAt;
 use crate::format::{BASE, CHAIN, ChainManifest, Directory, SEGMENT, Segment, ShardName};
 use crate::index::{Chain, SegmentFile};
 use crate::pruning::delete_chain;
@@ -22,6 +25,10 @@ pub struct ChainWriter<'a> {
     directory: Directory,
     pub chain: Chain,
     position: Position,
+    /// The leader's time of the last batch, or zero.
+    leader_ms: u64,
+    /// If the log shows that the clock was set back, this is when.
+    set_back_at: SetBackAt,
     /// Whether the base and the manifest are stored.
     is_usable: bool,
     failures: FailureLog,
@@ -34,27 +41,31 @@ impl<'a> ChainWriter<'a> {
     fn new(session: &'a Session, chain: Chain, position: Position) -> ChainWriter<'a> {
         let directory = session.root.child(&chain.name);
         let failures = FailureLog::new(format!("archive {}", chain.manifest.shard));
-        ChainWriter { session, directory, chain, position, is_usable: false, failures }
+        let set_back_at = SetBackAt::Unknown;
+        ChainWriter { session, directory, chain, position, leader_ms: 0, set_back_at, is_usable: false, failures }
     }
 
     fn starting_at(session: &'a Session, shard: &ShardName, start: Position) -> ChainWriter<'a> {
         let is_encrypted = session.root.codec.encrypts();
         let manifest = ChainManifest { shard: shard.clone(), start, base: vec![], is_encrypted };
-        ChainWriter::new(session, Chain::new(session.new_chain_name(), manifest), start)
+        let writer = ChainWriter::new(session, Chain::new(session.new_chain_name(), manifest), start);
+        ChainWriter { set_back_at: SetBackAt::After(session.clock.last().sent), ..writer }
     }
 
     /// `None` if the last segment is damaged.
     pub async fn resume(session: &'a Session, chain: Chain) -> Result<Option<ChainWriter<'a>>, CliError> {
         let mut position = chain.manifest.start;
+        let mut leader_ms = 0;
         if let Some(name) = &chain.last_segment {
             let _permit = session.segment_permits.acquire().await;
-            let Some(Segment { end, .. }) = session.root.child(&chain.name).read_packed(name).await? else {
+            let Some(Segment { end, pages, .. }) = session.root.child(&chain.name).read_packed(name).await? else {
                 return Ok(None);
             };
             position = end;
+            leader_ms = pages.last().and_then(|page| follow_clock(page, 0).ok()?).unwrap_or(0);
         }
         position.next_ms = chain.end_ms;
-        let mut writer = ChainWriter::new(session, chain, position);
+        let mut writer = ChainWriter { leader_ms, ..ChainWriter::new(session, chain, position) };
         writer.open();
         Ok(Some(writer))
     }
@@ -152,14 +163,24 @@ impl<'a> ChainWriter<'a> {
         let mut segment = Segment { end: self.position, ..Segment::default() };
         let mut bytes = 0;
         let mut has_more = true;
+        let mut leader_ms = self.leader_ms;
+        let began = Instant::now();
         while has_more && bytes < SEGMENT_BYTES {
             let page = match self.session.source.read_batches(&self.chain.manifest.shard, segment.end).await {
                 Ok(Read::Batches(page)) => page,
                 // The batches before the failure are stored first. The next step meets it again.
                 _ if bytes > 0 => break,
+                Ok(Read::Gap(reason)) if reason == CLOCK_SET_BACK => return Ok(Ok(self.await_next_era())),
                 Ok(Read::Gap(reason)) => return Ok(Err(Gap(reason))),
                 Err(error) => return Err(error),
             };
+            if !page.batches.is_empty() {
+                match follow_clock(&page.batches, leader_ms).map_err(|reason| self.directory.place.error(reason))? {
+                    Some(last_ms) => leader_ms = last_ms,
+                    None if bytes > 0 => break,
+                    None => return Ok(Ok(self.await_next_era())),
+                }
+            }
             has_more = page.has_more;
             bytes += page.batches.len();
             segment.end = page.end;
@@ -178,11 +199,21 @@ impl<'a> ChainWriter<'a> {
         }
         // Only now may a head confirm the new position.
         self.position = end;
+        self.leader_ms = leader_ms;
+        if !has_more {
+            self.set_back_at = SetBackAt::After(began);
+        }
         self.chain.end_ms = end.next_ms;
         if self.is_usable && !self.is_lost() {
             self.session.update_chain(&self.chain);
         }
         Ok(Ok(has_more))
+    }
+
+    /// The next round ends this era, whose times would not fit the later batches. Returns that none is waiting.
+    fn await_next_era(&self) -> bool {
+        self.session.clock.report(self.set_back_at);
+        false
     }
 
     /// Moves the chain's confirmation from the head to a file of its own.

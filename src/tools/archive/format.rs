@@ -1,4 +1,5 @@
-//! The files of an archive, which is the directory `archive` of a place.
+//! The files of an archive, which is the directory `archive` of a place. Its first era is in that directory, and each
+//! later one has the same files in `era-NUMBER`.
 //!
 //! ```text
 //! catalog-TIME-…json                   Catalog
@@ -8,10 +9,14 @@
 //! NUMBER-RUN/chain-…json               ChainManifest, written after the base
 //! NUMBER-RUN/segment-AFTER-LAST-END-FLUSHES-…gz    Segment
 //! NUMBER-RUN/end-LAST-END-…            a Confirmation that no head has any more; the file is empty
+//! head-request                         a reader waits for a new head; the file is empty, and only in `archive`
 //! ```
 //!
-//! Each name ends with the file's size and checksum, so a listing shows a missing or cut file without the key. Times
+//! Each other name ends with the file's size and checksum, so a listing shows a missing or cut file without the key. Times
 //! are Unix milliseconds by the nodes' clocks, and the `END` of a period is not part of it.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::Bytes;
 use kv_backup::codec::Codec;
@@ -19,7 +24,7 @@ use kv_backup::manifest::{Manifest, checksum, to_json};
 use kv_backup::place::Place;
 use kv_cli_runtime::CliError;
 use kv_core::shard::SlotRange;
-use kv_wire::history::{Flush, Position};
+use kv_wire::history::{Flush, OrdinaryFlush, Position};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -33,9 +38,10 @@ pub const BASE: &str = "base";
 pub const CHAIN: &str = "chain";
 pub const SEGMENT: &str = "segment";
 pub const END: &str = "end";
+pub const HEAD_REQUEST: &str = "head-request";
 
 /// The buckets and the metadata from `taken_ms` on.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Catalog {
     pub taken_ms: u64,
     /// The catalog before it. The change happened between the end of that period and `taken_ms`.
@@ -44,6 +50,29 @@ pub struct Catalog {
     pub manifest: Manifest,
     /// The name of a file.
     pub metadata: String,
+    /// What began the era. Release 0.1.7 wrote neither this nor the following.
+    pub set_back: Option<SetBack>,
+    /// The times that the clock has jumped over since the catalog before.
+    #[serde(default)]
+    pub skipped: Vec<Range<u64>>,
+    pub ordinary: Option<OrdinaryKeys>,
+    pub ordinary_flush: Option<OrdinaryFlush>,
+}
+
+/// Bounds the times that a clock has shown twice.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SetBack {
+    pub from_ms: u64,
+    /// Zero if it is unknown.
+    pub to_ms: u64,
+}
+
+/// The ordinary buckets that may have keys.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct OrdinaryKeys {
+    pub buckets: BTreeSet<String>,
+    /// Whether all others are known to be empty.
+    pub is_complete: bool,
 }
 
 /// The time during which a catalog is known to have been current.
@@ -122,6 +151,17 @@ impl Catalog {
     }
 }
 
+impl Head {
+    /// Whether the two differ only in their times.
+    pub fn has_positions_of(&self, other: &Head) -> bool {
+        let is_same =
+            |(own, other): (&Confirmation, &Confirmation)| own.chain == other.chain && own.batch == other.batch;
+        self.catalog.taken_ms == other.catalog.taken_ms
+            && self.chains.len() == other.chains.len()
+            && self.chains.iter().zip(&other.chains).all(is_same)
+    }
+}
+
 impl std::fmt::Display for ShardName {
     fn fmt(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {
         match self.slots {
@@ -139,6 +179,10 @@ pub fn chain_number(name: &str) -> Option<u64> {
     let (number, run) = name.split_once('-')?;
     let number = number.parse().ok()?;
     (chain_name(number, u32::from_str_radix(run, 16).ok()?) == name).then_some(number)
+}
+
+pub fn era_number(name: &str) -> Option<u32> {
+    name.strip_prefix("era-")?.parse().ok().filter(|number| *number > 1 && name == format!("era-{number}"))
 }
 
 /// The parts of a file's name.
@@ -178,6 +222,11 @@ pub struct Directory {
 }
 
 impl Directory {
+    pub fn of_era(place: &Place, codec: &Codec, number: u32) -> Directory {
+        let first = Directory { place: place.child(DIRECTORY), codec: codec.clone() };
+        if number == 1 { first } else { first.child(&format!("era-{number}")) }
+    }
+
     pub fn child(&self, name: &str) -> Directory {
         Directory { place: self.place.child(name), codec: self.codec.clone() }
     }

@@ -9,7 +9,7 @@ use kv_cli_runtime::CliError;
 
 use crate::format::{
     CATALOG, CHAIN, Catalog, ChainManifest, Confirmation, Directory, END, FileName, HEAD, Head, Period, SEGMENT,
-    chain_number,
+    SetBack, chain_number,
 };
 use crate::window::Window;
 
@@ -18,6 +18,9 @@ const CONCURRENT_READS: usize = 16;
 const CONCURRENT_LISTINGS: usize = 4;
 /// Reading a segment takes at least as long as reading this much of a base.
 const SEGMENT_WEIGHT_MIN: u64 = 64 << 10;
+
+/// After a smaller step of the clock, release 0.1.7 began no new chain.
+const SET_BACK_MS_MIN: u64 = 30_000;
 
 /// The files whose contents have proved damaged.
 pub type BadFiles = BTreeSet<String>;
@@ -32,6 +35,8 @@ pub struct Index {
     /// The other directories, with the time of their newest file. Most are being written, or were abandoned.
     pub unusable: Vec<(String, u64)>,
     pub damage: Vec<String>,
+    /// The times that two chains have in another order than their batches. Release 0.1.7 began no new era.
+    pub repeated: Vec<Range<u64>>,
 }
 
 #[derive(Clone)]
@@ -41,6 +46,8 @@ pub struct Chain {
     /// The last batch before any missing one.
     pub batch: u64,
     pub end_ms: u64,
+    /// That of the first segment.
+    first_end_ms: Option<u64>,
     pub segments: u64,
     /// The stored size of the segments, each counted as at least `SEGMENT_WEIGHT_MIN`.
     pub weight: u64,
@@ -131,7 +138,24 @@ impl Index {
         if index.heads.is_empty() && !index.chains.is_empty() {
             index.damage.push("the head file is missing, so the end of the archive cannot be verified".into());
         }
+        index.end_chains_at_set_back();
         Ok(index)
+    }
+
+    fn end_chains_at_set_back(&mut self) {
+        let mut previous = BTreeMap::<u64, &mut Chain>::new();
+        for chain in &mut self.chains {
+            let start = chain.manifest.start;
+            let first_end_ms = chain.first_end_ms;
+            let Some(earlier) = previous.insert(start.group, chain) else { continue };
+            // This bounds the time of the batch that follows the earlier chain.
+            let next_ms = if start.batch > earlier.batch { Some(start.next_ms) } else { first_end_ms };
+            if start.batch >= earlier.batch && next_ms.is_some_and(|next_ms| next_ms + SET_BACK_MS_MIN < earlier.end_ms)
+            {
+                self.repeated.push(start.next_ms..earlier.end_ms);
+                earlier.end_ms = start.next_ms;
+            }
+        }
     }
 
     async fn read_catalogs(&mut self, root: &Directory, listing: &Listing, bad: &BadFiles) -> Result<(), CliError> {
@@ -172,12 +196,12 @@ impl Index {
         self.catalogs.values().flat_map(Catalog::transactional_buckets).any(|name| name == bucket)
     }
 
-    /// Whether the catalogs lack the bucket, and are known to be current until that time.
-    pub fn rules_out(&self, bucket: &str, until_ms: u64) -> bool {
-        !self.lists(bucket) && self.last_period().is_some_and(|period| period.end_ms > until_ms)
+    /// What began this era.
+    pub fn set_back(&self) -> Option<SetBack> {
+        self.catalogs.values().find_map(|catalog| catalog.set_back)
     }
 
-    fn chains_of<'a>(&'a self, bucket: &'a str) -> impl Iterator<Item = &'a Chain> {
+    fn chains_of<'a>(&'a self, bucket: &str) -> impl Iterator<Item = &'a Chain> {
         self.chains.iter().filter(move |chain| chain.manifest.shard.bucket == bucket)
     }
 
@@ -196,7 +220,7 @@ impl Index {
     }
 
     /// The newest chain of each shard that covers the time. `None` unless each shard has one.
-    pub fn chains_at<'a>(&'a self, bucket: &'a str, time_ms: u64) -> Option<Vec<&'a Chain>> {
+    pub fn chains_at(&self, bucket: &str, time_ms: u64) -> Option<Vec<&Chain>> {
         let covering = Vec::from_iter(self.chains_of(bucket).filter(|chain| chain.period().contains(&time_ms)));
         let mut by_count = BTreeMap::<usize, BTreeMap<u16, &Chain>>::new();
         for chain in covering.into_iter().rev() {
@@ -254,7 +278,17 @@ impl Chain {
     pub fn new(name: String, manifest: ChainManifest) -> Chain {
         let batch = manifest.start.batch;
         let end_ms = manifest.start.next_ms;
-        Chain { name, manifest, batch, end_ms, segments: 0, weight: 0, last_segment: None, with_flushes: vec![] }
+        Chain {
+            name,
+            manifest,
+            batch,
+            end_ms,
+            first_end_ms: None,
+            segments: 0,
+            weight: 0,
+            last_segment: None,
+            with_flushes: vec![],
+        }
     }
 
     pub fn period(&self) -> Range<u64> {
@@ -272,6 +306,7 @@ impl Chain {
     pub fn add(&mut self, segment: &SegmentFile) {
         self.batch = segment.last;
         self.end_ms = self.end_ms.max(segment.end_ms);
+        self.first_end_ms.get_or_insert(segment.end_ms);
         self.segments += 1;
         self.weight += segment.bytes.max(SEGMENT_WEIGHT_MIN);
         self.last_segment = Some(segment.name.clone());
@@ -351,19 +386,26 @@ impl ChainListing {
 
 #[cfg(test)]
 mod tests {
-    use kv_backup::manifest::Manifest;
+    use kv_core::shard::SlotRange;
+    use kv_wire::history::Position;
 
     use super::*;
+    use crate::format::ShardName;
+
+    fn chain(batches: Range<u64>, times_s: Range<u64>) -> Chain {
+        let shard = ShardName { bucket: "jobs".into(), slots: SlotRange::ALL, shards: 1 };
+        let start = Position { group: 1, batch: batches.start, next_ms: times_s.start * 1000, ..Position::default() };
+        let manifest = ChainManifest { shard, start, base: vec![], is_encrypted: false };
+        Chain { batch: batches.end, end_ms: times_s.end * 1000, ..Chain::new(String::new(), manifest) }
+    }
 
     #[test]
-    fn only_a_confirmed_catalog_rules_out_a_bucket() {
-        let mut manifest = Manifest::default();
-        manifest.buckets.entry("jobs".into()).or_default().transactions = true;
-        let mut index = Index::default();
-        index.catalogs.insert(10, Catalog { taken_ms: 10, previous: None, manifest, metadata: String::new() });
-        index.heads.insert(String::new(), Head { catalog: Period { taken_ms: 10, end_ms: 20 }, chains: vec![] });
-        assert!(index.rules_out("other", 19));
-        assert!(!index.rules_out("other", 20));
-        assert!(!index.rules_out("jobs", 19));
+    fn a_chain_of_a_clock_that_was_ahead_ends_where_the_next_begins() {
+        // The second overlaps the first while its base is copied.
+        let chains = vec![chain(0..5, 0..300), chain(3..7, 100..90_000), chain(8..8, 400..500)];
+        let mut index = Index { chains, ..Index::default() };
+        index.end_chains_at_set_back();
+        assert_eq!(index.window_of("jobs").latest(), Some(499_999));
+        assert_eq!(index.repeated, vec![400_000..90_000_000; 1]);
     }
 }

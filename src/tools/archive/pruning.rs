@@ -1,18 +1,44 @@
 //! Deletes the old part of an archive. Each deletion needs positive evidence, so a shard's newest chain always stays.
 
 use futures_util::future::try_join_all;
+use kv_backup::codec::Codec;
 use kv_backup::place::Place;
 use kv_backup::store::PARTIAL;
 use kv_cli_runtime::CliError;
 
-use crate::format::{CATALOG, CHAIN, Directory, END, FileName, METADATA};
-use crate::index::{BadFiles, Index};
+use crate::era::Era;
+use crate::format::{CATALOG, CHAIN, END, FileName, METADATA};
+use crate::index::BadFiles;
 
 const CONCURRENT_DELETES: usize = 16;
 
 /// Keeps all that the times from `horizon_ms` on need. Returns the number of deleted chains.
-pub async fn prune(root: &Directory, horizon_ms: u64) -> Result<usize, CliError> {
-    let index = Index::list(root, &BadFiles::new()).await?;
+pub async fn prune(place: &Place, codec: &Codec, horizon_ms: u64) -> Result<usize, CliError> {
+    let mut pruned = 0;
+    let mut is_replaced = false;
+    for era in Era::list(place, codec, &BadFiles::new()).await?.iter().rev() {
+        if is_replaced {
+            pruned += delete_era(era).await?;
+            continue;
+        }
+        pruned += prune_era(era, horizon_ms).await?;
+        // The times of the earlier eras say nothing about their age. Neither do those before a jump of the clock.
+        let window = era.index.window();
+        let steady_ms = era.shown.periods().last().map_or(u64::MAX, |period| period.start);
+        is_replaced = window.periods().first().is_some_and(|first| first.start.max(steady_ms) <= horizon_ms);
+    }
+    Ok(pruned)
+}
+
+async fn delete_era(Era { root, index, .. }: &Era) -> Result<usize, CliError> {
+    for name in index.chains.iter().map(|chain| &chain.name).chain(index.unusable.iter().map(|(name, _)| name)) {
+        delete_chain(&root.place.child(name)).await?;
+    }
+    delete_chain(&root.place).await?;
+    Ok(index.chains.len())
+}
+
+async fn prune_era(Era { root, index, .. }: &Era, horizon_ms: u64) -> Result<usize, CliError> {
     let Some((_, newest)) = index.catalogs.last_key_value() else { return Ok(0) };
     let mut pruned = 0;
     for chain in &index.chains {

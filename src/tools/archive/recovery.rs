@@ -3,42 +3,59 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 use std::{env, fs};
 
 use kv_backup::codec::Codec;
-use kv_backup::gap::{Gap, Scope};
+use kv_backup::gap::Gap;
 use kv_backup::manifest::Manifest;
 use kv_backup::metadata::Metadata;
 use kv_backup::place::Place;
-use kv_backup::rescue::{Contents, Destination, OtherKeys, ReadPage};
-use kv_backup::series::Series;
+use kv_backup::rescue::{Contents, Destination, ReadPage};
 use kv_backup::staging::Staging;
 use kv_backup::stored::StoredBackup;
 use kv_cli_runtime::page_file::describe_temporary_error;
 use kv_cli_runtime::{CliError, Interrupt, Progress, note, now_ms};
-use kv_core::bucket::Buckets;
 use kv_node::groups::BackupSource;
 use kv_storage::Engine;
 use kv_storage::fjall::{FjallEngine, Settings};
-use tokio::time::{Instant, sleep};
 
-use crate::flushes::Flushes;
-use crate::format::{DIRECTORY, Directory};
-use crate::index::{BadFiles, Chain, Index};
-use crate::replay::{ChainReplay, Damaged, ReplayedShard, Target};
-use crate::time::{PointInTime, format_ms};
-use crate::window::Window;
+use crate::era::Era;
+use crate::index::{BadFiles, Chain};
+use crate::plan::{Plan, Planner};
+use crate::present::{LAG, Listed};
+use crate::replay::{ChainReplay, Damaged, ReplayedShard};
+use crate::time::{self, PointInTime, format_ms};
 
-/// A running archiver extends the window within this time.
-const LAG_MS_MAX: u64 = 8_000;
-const WAIT_MAX: Duration = Duration::from_secs(15);
-const POLL: Duration = Duration::from_millis(500);
+/// What `--at` asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Moment {
+    /// The end of the archive.
+    Latest,
+    /// A state with every write that was acknowledged before the command.
+    Now,
+    At(u64),
+    /// A time that was computed from this machine's clock.
+    Ago(u64),
+}
+
+impl Moment {
+    pub fn parse(text: &str) -> Result<Moment, String> {
+        let lowercase = text.trim().to_ascii_lowercase();
+        Ok(match time::parse(text)? {
+            PointInTime::Latest => Moment::Latest,
+            PointInTime::UnixMs(_) if lowercase == "now" => Moment::Now,
+            PointInTime::UnixMs(time_ms) if lowercase.ends_with("ago") => Moment::Ago(time_ms),
+            PointInTime::UnixMs(time_ms) => Moment::At(time_ms),
+        })
+    }
+}
 
 pub struct Recovery<'a> {
     pub place: Place,
     pub codec: Codec,
-    pub at: Option<PointInTime>,
+    pub at: Option<Moment>,
+    /// Selects one of the occurrences of a time that the clock has repeated.
+    pub era: Option<u32>,
     /// Selects the last flush until `at`, and only the buckets that it has emptied.
     pub before_flush: bool,
     /// `None` for all.
@@ -46,9 +63,12 @@ pub struct Recovery<'a> {
 }
 
 pub struct Recovered {
+    /// It has a gap for each bucket that may differ from the state that was asked for.
     pub backup: StoredBackup,
     /// With `before_flush`, the time of the flush.
     pub time_ms: u64,
+    /// `None` if the time alone selects the state.
+    pub era: Option<u32>,
     /// The backup does not depend on these files.
     pub damage: Vec<String>,
     /// The only buckets that the backup describes. `None` if it describes the whole cluster.
@@ -56,16 +76,10 @@ pub struct Recovered {
     _directory: Staging,
 }
 
-/// What to replay.
-struct Plan<'a> {
-    time_ms: u64,
-    shards: Vec<(&'a Chain, Target)>,
-    gaps: Vec<Gap>,
-}
-
 struct Replayed {
     contents: Contents,
     time_ms: u64,
+    era: Option<u32>,
     damage: Vec<String>,
     buckets: Option<BTreeSet<String>>,
 }
@@ -78,46 +92,51 @@ impl Recovery<'_> {
         let scratch = directory.content().join("scratch");
         let path = directory.content().join("backup");
 
-        let Replayed { contents, time_ms, damage, buckets } =
+        let Replayed { contents, time_ms, era, damage, buckets } =
             Interrupt::listen()?.cancels(self.replay(&scratch)).await?;
         Destination::begin(Place::open(&path)?, Codec::default())?.write(contents).await?;
         fs::remove_dir_all(scratch).map_err(temporary)?;
         let backup = StoredBackup::open(&path, &Codec::default()).await?.shown_as(self.place.path.clone());
-        Ok(Recovered { backup, time_ms, damage, buckets, _directory: directory })
-    }
-
-    fn root(&self) -> Directory {
-        Directory { place: self.place.child(DIRECTORY), codec: self.codec.clone() }
+        Ok(Recovered { backup, time_ms, era, damage, buckets, _directory: directory })
     }
 
     /// A file that proves damaged is left out in the next attempt, in which another chain may cover the time.
     async fn replay(&self, scratch: &Path) -> Result<Replayed, CliError> {
-        let root = self.root();
         let mut bad = BadFiles::new();
-        let mut index = self.await_window().await?;
+        let listed = self.await_archiver().await?;
+        let (mut era, mut at_ms) = self.resolve(&listed)?;
+        let Listed { mut eras, present_ms } = listed;
         let engine = FjallEngine::open(scratch, &Settings::default());
         let engine: Arc<dyn Engine> = Arc::new(engine.map_err(|error| CliError::file(scratch, error))?);
-        let mut at = self.at;
         let mut replays = 0..;
         let mut reported = BTreeSet::new();
-        'attempts: loop {
-            for damage in index.damage.iter().filter(|damage| reported.insert(String::clone(damage))) {
+        loop {
+            let damage = Vec::from_iter(eras.iter().flat_map(|era| era.index.damage.clone()));
+            for damage in damage.iter().filter(|damage| reported.insert(String::clone(damage))) {
                 note(format_args!("warning: the archive is damaged: {damage}"));
             }
+            let planner = Planner { place: &self.place, eras: &eras, era, bucket: self.bucket, at_ms, present_ms };
             let Damaged(name) = 'attempt: {
-                let plan = match self.plan(&index, at).await? {
+                let planned = if self.before_flush { planner.before_flush().await? } else { Ok(planner.at_time()?) };
+                let mut plan = match planned {
                     Ok(plan) => plan,
                     Err(damaged) => break 'attempt damaged,
                 };
+                for line in &plan.notes {
+                    note(format_args!("note: {line}"));
+                }
                 // Damage must not silently make the latest time an earlier one.
                 if !self.before_flush {
-                    at = Some(PointInTime::UnixMs(plan.time_ms));
+                    era = Some(plan.era.number);
+                    at_ms = Some(plan.time_ms);
                 }
+                let Era { root, index, number, .. } = plan.era;
                 let mut progress = Progress::of_bytes(None);
                 let mut shards = vec![];
-                for (&(chain, target), number) in plan.shards.iter().zip(&mut replays) {
-                    let replay = ChainReplay { root: &root, index: &index, bad: &bad, chain, target };
-                    match replay.run(engine.clone(), number, &mut progress).await.inspect_err(|_| progress.end())? {
+                for (&(chain, target), replay_number) in plan.shards.iter().zip(&mut replays) {
+                    let replay = ChainReplay { root, index, bad: &bad, chain, target };
+                    let replayed = replay.run(engine.clone(), replay_number, &mut progress).await;
+                    match replayed.inspect_err(|_| progress.end())? {
                         Ok(shard) => shards.push((chain, shard)),
                         Err(damaged) => {
                             progress.end();
@@ -126,188 +145,57 @@ impl Recovery<'_> {
                     }
                 }
                 progress.end();
-                let contents = self.contents(&index, plan.time_ms, plan.gaps, shards, engine).await?;
-                let flushed = plan.shards.iter().map(|(chain, _)| chain.manifest.shard.bucket.clone());
-                let buckets = match self.bucket {
-                    Some(bucket) => Some([bucket.to_owned()].into()),
-                    None => self.before_flush.then(|| flushed.collect()),
-                };
-                let damage = index.damage.clone();
-                break 'attempts Ok(Replayed { contents, time_ms: plan.time_ms, damage, buckets });
+                let contents = self.contents(&mut plan, shards, engine).await?;
+                let era = planner.needs_era(plan.era, plan.time_ms).then_some(*number);
+                return Ok(Replayed { contents, time_ms: plan.time_ms, era, damage, buckets: plan.buckets });
             };
             if !bad.insert(name.clone()) {
-                return Err(root.place.error(format!("{name} is damaged")));
+                return Err(self.place.error(format!("{name} of the archive is damaged")));
             }
-            index = Index::list(&root, &bad).await?;
+            eras = self.list(&bad).await?.eras;
         }
     }
 
-    fn window(&self, index: &Index) -> Window {
-        self.bucket.map_or_else(|| index.window(), |bucket| index.window_of(bucket))
-    }
-
-    /// Lists the archive. If the wanted time is only seconds ago, a running archiver gets the time to reach it.
-    async fn await_window(&self) -> Result<Index, CliError> {
-        let wanted_ms = match self.at {
-            Some(PointInTime::UnixMs(time_ms)) => time_ms,
-            Some(PointInTime::Latest) if !self.before_flush => 0,
-            _ => now_ms(),
-        };
-        let began_ms = now_ms();
-        let deadline = Instant::now() + WAIT_MAX;
-        loop {
-            let index = Index::list(&self.root(), &BadFiles::new()).await?;
-            if index.is_empty() {
-                return Err(self.place.error("it has no archive; `kv-cli backup PLACE --follow` writes one"));
-            }
-            if self.bucket.is_some_and(|bucket| index.rules_out(bucket, began_ms.max(wanted_ms))) {
-                return Ok(index);
-            }
-            // A new bucket has no window yet.
-            let latest_ms = self.window(&index).latest().or(index.last_period().map(|period| period.end_ms));
-            let has_reached = self.window(&index).latest() >= Some(wanted_ms);
-            let may_grow = latest_ms.is_some_and(|latest_ms| now_ms().max(wanted_ms) < latest_ms + LAG_MS_MAX);
-            if has_reached || !may_grow || Instant::now() > deadline {
-                return Ok(index);
-            }
-            sleep(POLL).await;
-        }
-    }
-
-    async fn plan<'i>(&self, index: &'i Index, at: Option<PointInTime>) -> Result<Result<Plan<'i>, Damaged>, CliError> {
-        if let Some(bucket) = self.bucket
-            && index.damage.is_empty()
-            && !index.lists(bucket)
-        {
-            return Err(self.place.error(format!(
-                "the archive does not have bucket {bucket}, which was absent or not transactional. Without --at and \
-                 --before-flush, the newest backup is read; `kv-cli backups` lists the others"
-            )));
-        }
-        if !self.before_flush {
-            return self.plan_time(index, at).map(Ok);
-        }
-        let until_ms = if let Some(PointInTime::UnixMs(time_ms)) = at { time_ms } else { u64::MAX };
-        match Flushes::find(&self.root(), index, self.bucket, until_ms).await? {
-            Ok(Some(flushes)) => self.plan_flush(index, &flushes, until_ms).map(Ok),
-            Ok(None) => {
-                let until = self.window(index).latest().map(|latest_ms| format_ms(latest_ms.min(until_ms)));
-                let until = until.map_or(String::new(), |time| format!(" until {time}"));
-                let has_gap = self.window(index).periods().len() > 1;
-                let gap = if has_gap { ", unless it is in a gap that `kv-cli backups` shows" } else { "" };
-                Err(self.place.error(format!("the archive has no flush that deleted a key{until}{gap}; use --at")))
-            }
-            Err(damaged) => Ok(Err(damaged)),
-        }
-    }
-
-    fn plan_time<'i>(&self, index: &'i Index, at: Option<PointInTime>) -> Result<Plan<'i>, CliError> {
-        let window = self.window(index);
-        let time_ms = match (at, window.latest()) {
-            (Some(PointInTime::UnixMs(time_ms)), _) => time_ms,
-            (_, None) => return Err(self.place.error("the recovery window is empty; see `kv-cli backups`")),
-            (_, Some(latest_ms)) if index.damage.is_empty() => latest_ms,
-            (_, Some(latest_ms)) => {
-                return Err(self.place.error(format!(
-                    "the archive is damaged, and may lack its latest writes. To use what it has, pass --at {}",
-                    format_ms(latest_ms)
-                )));
-            }
-        };
-        if !window.contains(time_ms) {
-            let nearest = window.describe_nearest(time_ms);
-            return Err(self.place.error(format!("{} is outside the recovery window. {nearest}", format_ms(time_ms))));
-        }
-        note(format_args!("note: reading the state of {}", format_ms(time_ms)));
-        let buckets = index.buckets().into_iter().filter(|name| self.bucket.is_none_or(|wanted| wanted == *name));
-        let chains = buckets.filter_map(|bucket| index.chains_at(bucket, time_ms)).flatten();
-        Ok(Plan { time_ms, shards: chains.map(|chain| (chain, Target::Time(time_ms))).collect(), gaps: vec![] })
-    }
-
-    fn plan_flush<'i>(&self, index: &'i Index, flushes: &Flushes<'i>, until_ms: u64) -> Result<Plan<'i>, CliError> {
-        let time_ms = flushes.last.time_ms;
-        self.check_no_hidden_flush(index, time_ms, until_ms)?;
-        let mut plan = Plan { time_ms, shards: vec![], gaps: vec![] };
-        let mut first_ms = time_ms;
-        for (bucket, flush) in flushes.buckets() {
-            let time = format_ms(flush.time_ms);
-            // A chain can end with the flush. The moment before it is covered then.
-            let chains = index.chains_at(bucket, flush.time_ms).or_else(|| index.chains_at(bucket, flush.time_ms - 1));
-            let Some(chains) = chains else {
-                let nearest = index.window_of(bucket).describe_nearest(flush.time_ms);
-                let reason =
-                    format!("the flush of bucket {bucket} at {time} is outside its recovery window. {nearest}");
-                return Err(self.place.error(reason));
-            };
-            note(format_args!("note: reading bucket {bucket} as it was before the flush of {time}"));
-            for chain in chains {
-                if let Some(found) = flushes.in_shard(chain, flush) {
-                    first_ms = first_ms.min(found.flush.time_ms);
-                    plan.shards.push((found.chain, Target::BeforeFlush(found.flush)));
-                } else {
-                    plan.shards.push((chain, Target::Time(flush.time_ms.min(chain.end_ms - 1))));
-                    let reason = format!("the archive lacks the flush of slots {}", chain.manifest.shard.slots);
-                    plan.gaps.push(Gap { scope: Scope::Bucket { bucket: bucket.into() }, reason });
+    /// The era and the time that the options fix.
+    fn resolve(&self, listed: &Listed) -> Result<(Option<u32>, Option<u64>), CliError> {
+        let last = listed.last();
+        let end_ms = last.index.last_period().map_or(0, |period| period.end_ms);
+        match (self.at, listed.present_ms) {
+            (None | Some(Moment::Latest), _) => Ok((self.era, None)),
+            (Some(Moment::Now), _) if self.before_flush => Ok((self.era, None)),
+            (Some(Moment::Now), Some(present_ms)) => Ok((Some(last.number), Some(present_ms))),
+            (Some(Moment::Now), None) => Err(self.place.error(format!(
+                "now is outside the recovery window, because no archiver extends it. {}; pass --at latest for that",
+                last.window(self.bucket).describe_nearest(u64::MAX)
+            ))),
+            (Some(Moment::At(time_ms)), _) => Ok((self.era, Some(time_ms))),
+            (Some(Moment::Ago(time_ms)), present_ms) => {
+                let is_wrong = now_ms().abs_diff(end_ms) > LAG.as_millis() as u64;
+                // Without an archiver, only a clock that is behind the archive is known to be wrong.
+                if is_wrong && (present_ms.is_some() || now_ms() < end_ms) {
+                    return Err(self.place.error(format!(
+                        "this machine's clock shows {}, but the cluster's has reached {}; pass --at with a time by \
+                         the cluster's clock",
+                        format_ms(now_ms()),
+                        format_ms(end_ms)
+                    )));
                 }
+                Ok((self.era, Some(time_ms)))
             }
         }
-        let configured = index.catalog_at(time_ms).map(|catalog| catalog.manifest.buckets.clone());
-        let buckets = Buckets::resolve(configured.unwrap_or_default());
-        let is_database = |name: &str| buckets.database_of(name.as_bytes()).is_some();
-        let mut ordinary = buckets.configured().iter().filter(|(name, it)| !it.transactions && is_database(name));
-        if let Some((name, _)) = ordinary.next().filter(|_| self.bucket.is_none()) {
-            note(format_args!(
-                "note: databases that are not transactional, such as {name}, are only in the backups; after a \
-                 FLUSHALL, restore them with --bucket and without --before-flush"
-            ));
-        }
-        if flushes.has_any_before(first_ms) {
-            note(format_args!("note: to undo an earlier flush instead, add --at {}", format_ms(first_ms - 1)));
-        }
-        Ok(plan)
-    }
-
-    /// The flush that the operator means may be one that the archive lacks.
-    fn check_no_hidden_flush(&self, index: &Index, flush_ms: u64, until_ms: u64) -> Result<(), CliError> {
-        let refusal = |reason: String| {
-            let time = format_ms(flush_ms);
-            self.place
-                .error(format!("{reason}, so it may lack a later flush. To undo the one that it has, add --at {time}"))
-        };
-        for bucket in index.buckets().into_iter().filter(|name| self.bucket.is_none_or(|wanted| wanted == *name)) {
-            let window = index.window_of(bucket);
-            for pair in window.periods().windows(2) {
-                if pair[0].end.max(flush_ms + 1) < pair[1].start.min(until_ms.saturating_add(1)) {
-                    let [from, until] = [pair[0].end, pair[1].start].map(format_ms);
-                    return Err(refusal(format!("the archive of bucket {bucket} has a gap from {from} to {until}")));
-                }
-            }
-        }
-        let end_ms = self.window(index).latest().unwrap_or(0).max(flush_ms);
-        if end_ms < until_ms && !index.damage.is_empty() {
-            return Err(refusal("the archive is damaged".into()));
-        }
-        if end_ms + LAG_MS_MAX < until_ms.min(now_ms()) {
-            let end = format_ms(end_ms);
-            return Err(refusal(format!("the archive ends at {end}, until an archiver has caught up")));
-        }
-        Ok(())
     }
 
     async fn contents(
         &self,
-        index: &Index,
-        time_ms: u64,
-        gaps: Vec<Gap>,
+        plan: &mut Plan<'_>,
         shards: Vec<(&Chain, ReplayedShard)>,
         engine: Arc<dyn Engine>,
     ) -> Result<Contents, CliError> {
+        let Era { root, index, .. } = plan.era;
+        let time_ms = plan.time_ms;
         let catalog = index.catalog_at(time_ms).ok_or_else(|| self.place.error("the archive has no catalog"))?;
         let mut manifest = Manifest { taken_ms: time_ms, ..catalog.manifest.clone() };
-        for gap in gaps {
-            manifest.add_gap(gap);
-        }
-        let metadata = self.root().read_encoded(&catalog.metadata).await?;
+        let metadata = root.read_encoded(&catalog.metadata).await?;
         let metadata = metadata.and_then(|text| serde_json::from_slice::<Metadata>(&text).ok());
         let mut metadata = metadata.unwrap_or_else(|| {
             manifest.add_gap(Gap::in_metadata(format!("{} is missing or damaged", catalog.metadata)));
@@ -327,7 +215,7 @@ impl Recovery<'_> {
                 metadata.indexes.insert(bucket.clone(), shard.indexes.clone());
             }
             let source = shard.into_source(bucket.clone().into(), chain.manifest.start.group, count);
-            let directory = self.root().place.child(&chain.name);
+            let directory = root.place.child(&chain.name);
             let engine = engine.clone();
             sources.push(Box::new(move |after| {
                 let _open = &engine;
@@ -335,29 +223,13 @@ impl Recovery<'_> {
             }));
         }
         let is_whole = self.bucket.is_none() && !self.before_flush;
-        let other_keys = if is_whole { self.ordinary_keys(&mut manifest).await? } else { None };
+        let other_keys = if is_whole { self.add_ordinary(plan, &manifest).await? } else { None };
+        if plan.may_be_flushall {
+            self.add_flushed_databases(plan, &manifest).await?;
+        }
+        for gap in plan.gaps.drain(..) {
+            manifest.add_gap(gap);
+        }
         Ok(Contents { manifest, metadata, sources, other_keys })
-    }
-
-    /// The ordinary buckets come from the last backup before the time, or else from the first one after it.
-    async fn ordinary_keys(&self, manifest: &mut Manifest) -> Result<Option<OtherKeys>, CliError> {
-        let series = Series::list(&self.place).await?;
-        let own = Vec::from_iter(series.complete().filter(|(_, backup)| backup.cluster_id == manifest.cluster_id));
-        let Some((name, chosen)) = own.iter().rfind(|(_, backup)| backup.taken_ms <= manifest.taken_ms).or(own.first())
-        else {
-            let reason = "the place has no complete backup, which ordinary buckets need";
-            let ordinary = manifest.buckets.iter().filter(|(_, bucket)| !bucket.transactions);
-            let scopes = Vec::from_iter(ordinary.map(|(name, _)| Scope::Bucket { bucket: name.clone() }));
-            for scope in scopes.into_iter().chain([Scope::OtherBuckets]) {
-                manifest.add_gap(Gap { scope, reason: reason.into() });
-            }
-            return Ok(None);
-        };
-        let all = manifest.buckets.iter().chain(&chosen.buckets);
-        let excluded = BTreeSet::from_iter(all.filter(|(_, it)| it.transactions).map(|(name, _)| name.clone().into()));
-        let backup = StoredBackup::open(&self.place.path.join(name), &self.codec).await?;
-        let time = format_ms(chosen.taken_ms);
-        let found_note = format!("note: the buckets that are not transactional are as in the backup of {time}");
-        Ok(Some(OtherKeys { objects: backup.objects().await?, backup, excluded, found_note }))
     }
 }

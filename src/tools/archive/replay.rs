@@ -11,6 +11,7 @@ pub use kv_transactions::history::replay::{ReplayedShard, Target};
 
 use crate::format::{Directory, FileName, Segment};
 use crate::index::{BadFiles, Chain, ChainListing, Index, SegmentFile};
+use crate::time::format_ms;
 
 /// Each takes some MiB of memory.
 const CONCURRENT_PARTS: usize = 3;
@@ -88,6 +89,14 @@ impl<'a> ChainReplay<'a> {
     fn failure<T>(&self, error: ReplayError) -> Result<Result<T, Damaged>, CliError> {
         match error {
             ReplayError::Inconsistent(_) => Ok(Err(Damaged(self.chain.name.clone()))),
+            ReplayError::RepeatedTime { own_ms, logged_ms } => Err(self.root.place.error(format!(
+                "the clock may have shown that time twice: a write to {} ran at {}, but follows it in the log. Pass \
+                 --at {} for the state before that write, or --at {} for the state after it",
+                self.chain.manifest.shard,
+                format_ms(own_ms),
+                format_ms(own_ms.saturating_sub(1)),
+                format_ms(logged_ms)
+            ))),
             ReplayError::Scratch(reason) => Err(CliError::Usage(format!(
                 "cannot replay the archive in a temporary directory: {reason}; set TMPDIR to another one"
             ))),

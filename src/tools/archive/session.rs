@@ -1,13 +1,15 @@
-//! What the tasks of one archiver share.
+//! What the tasks of one era of an archiver share.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::time::Duration;
 
 use kv_cli_runtime::CliError;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
+use crate::clock::ClockWatch;
 use crate::format::{Directory, ShardName, chain_name, chain_number};
 use crate::index::{Chain, Index};
 use crate::source::Source;
@@ -35,9 +37,10 @@ pub struct Settings {
 }
 
 pub struct Session {
-    pub settings: Settings,
+    pub settings: Rc<Settings>,
     pub root: Directory,
-    pub source: Source,
+    pub source: Rc<Source>,
+    pub clock: ClockWatch,
     /// The archive with everything that this run has added.
     pub index: RefCell<Index>,
     /// The chains that this run extends. A follower abandons a chain that is removed here.
@@ -53,13 +56,20 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new(settings: Settings, root: Directory, source: Source, index: Index) -> Session {
+    pub fn new(
+        settings: Rc<Settings>,
+        root: Directory,
+        source: Rc<Source>,
+        index: Index,
+        clock: ClockWatch,
+    ) -> Session {
         let names = index.chains.iter().map(|chain| &chain.name).chain(index.unusable.iter().map(|(name, _)| name));
         let last_chain = names.filter_map(|name| chain_number(name)).max().unwrap_or(0);
         Session {
             settings,
             root,
             source,
+            clock,
             index: index.into(),
             open_chains: RefCell::default(),
             shards: RefCell::default(),

@@ -1,6 +1,6 @@
 //! Writes a backup of keys that are read without a cluster: from a stopped node, or from a replayed archive.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -27,6 +27,8 @@ const NAMED_KEYS_MAX: usize = 10;
 /// Returns the page that follows a cursor, in the order of the stored keys.
 pub type ReadPage = Box<dyn Fn(Option<Bytes>) -> Result<Objects, CliError>>;
 
+pub type BucketFilter = Box<dyn Fn(&[u8]) -> bool>;
+
 pub struct Contents {
     /// Without the totals.
     pub manifest: Manifest,
@@ -35,11 +37,11 @@ pub struct Contents {
     pub other_keys: Option<OtherKeys>,
 }
 
-/// The keys of another backup, except those of some buckets.
+/// The keys that some buckets have in another backup.
 pub struct OtherKeys {
     pub backup: StoredBackup,
     pub objects: Reader,
-    pub excluded: BTreeSet<Bytes>,
+    pub includes: BucketFilter,
     /// Printed if there are any.
     pub found_note: String,
 }
@@ -186,7 +188,7 @@ impl OtherKeys {
         match (self.objects.next().await?, self.objects.damage()) {
             (None, None) => Ok(None),
             (Some(Chunk::Intact(mut entries, _)), _) => {
-                entries.retain(|(key, _)| !self.excluded.contains(&key.bucket));
+                entries.retain(|(key, _)| (self.includes)(&key.bucket));
                 Ok(Some(entries))
             }
             (_, damage) => Err(self.backup.directory().error(format!(

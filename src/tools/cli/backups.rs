@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use kv_admin::Tree;
-use kv_archive::format::{DIRECTORY, Directory};
+use kv_archive::era::Era;
 use kv_archive::index::{BadFiles, Index};
 use kv_archive::time::format_ms;
 use kv_archive::window::Window;
@@ -30,7 +30,8 @@ Lists the complete backups, oldest first. It needs neither a cluster nor the enc
 and STORED is the size of the backup's own objects. The exit code is 1 if there is no backup, and 2 if one is \
 incomplete, or lacks a file or its base. `kv-cli restore PLACE/NAME --check` also verifies the contents.
 
-For the archive of `kv-cli backup --follow`, it shows the times that `kv-cli restore --at` accepts. The exit code is 2 \
+For the archive of `kv-cli backup --follow`, it shows the times that `kv-cli restore --at` accepts. While nothing \
+is written, their end advances only every 75 seconds or for a restore. The exit code is 2 \
 if a file of the archive is missing or has the wrong size.
 
 Examples:
@@ -102,14 +103,15 @@ impl Backups {
                 State::Unfinished | State::Intact(_) => {}
             }
         }
-        let root = Directory { place: place.child(DIRECTORY), codec: Codec::default() };
-        let archive = Index::list(&root, &BadFiles::new()).await?;
-        for damage in &archive.damage {
+        let eras = Era::list(&place, &Codec::default(), &BadFiles::new()).await?;
+        let archive_damage = Vec::from_iter(eras.iter().flat_map(|era| &era.index.damage));
+        for damage in &archive_damage {
             note(format_args!("error: the archive is damaged: {damage}"));
         }
         if output.is_json() {
             output.json(&json!({
-                "archive": (!archive.is_empty()).then(|| archive_as_json(&archive)),
+                "archive": eras.last().map(era_as_json),
+            "earlier_eras": Vec::from_iter(eras.iter().rev().skip(1).rev().map(era_as_json)),
                 "backups": Vec::from_iter(backups.iter().map(as_json)),
                 "incomplete": Vec::from_iter(incomplete.iter().map(as_json)),
                 "damaged": damaged,
@@ -127,11 +129,12 @@ impl Backups {
             }
             output.table(&table);
         }
-        if !output.is_json() && !archive.is_empty() {
-            print_archive(&archive, output.paragraph());
+        if !output.is_json() {
+            print_eras(&eras, output);
         }
-        let is_intact = damaged.is_empty() && incomplete.is_empty() && archive.damage.is_empty();
-        Ok(match (is_intact, backups.is_empty() && archive.window().latest().is_none()) {
+        let is_intact = damaged.is_empty() && incomplete.is_empty() && archive_damage.is_empty();
+        let has_window = eras.iter().any(|era| era.index.window().latest().is_some());
+        Ok(match (is_intact, backups.is_empty() && !has_window) {
             (false, _) => Exit::Usage,
             (true, true) => Exit::NotFound,
             (true, false) => Exit::Done,
@@ -147,15 +150,28 @@ fn as_json((name, backup): &(&str, &Manifest)) -> serde_json::Value {
     })
 }
 
+fn print_eras(eras: &[Era], output: &mut Output) {
+    for Era { number, index, .. } in eras {
+        let output = output.paragraph();
+        if index.set_back().is_some() {
+            output.line(format_args!("era {number}, after the cluster's clock was set back:"));
+        } else if eras.len() > 1 {
+            output.line(format_args!("era {number}:"));
+        }
+        print_archive(index, output);
+    }
+}
+
 fn print_archive(archive: &Index, output: &mut Output) {
     let mut print_window = |title: &str, window: &Window| {
         if window.periods().is_empty() {
             output.line(format_args!("{title}: none"));
         }
         for period in window.periods() {
-            let age = uptime(now_ms().saturating_sub(period.end) / 1000);
+            let age = uptime(now_ms().abs_diff(period.end) / 1000);
+            let direction = if period.end > now_ms() + 1000 { "ahead of this machine's clock" } else { "ago" };
             output.line(format_args!(
-                "{title}: {} to {} ({age} ago)",
+                "{title}: {} to {} ({age} {direction})",
                 format_ms(period.start),
                 format_ms(period.end - 1)
             ));
@@ -177,7 +193,7 @@ fn print_archive(archive: &Index, output: &mut Output) {
     }
 }
 
-fn archive_as_json(archive: &Index) -> serde_json::Value {
+fn era_as_json(Era { number, index: archive, .. }: &Era) -> serde_json::Value {
     let periods = |window: Window| {
         Vec::from_iter(
             window.periods().iter().map(|period| json!({ "from_ms": period.start, "until_ms": period.end - 1 })),
@@ -186,5 +202,5 @@ fn archive_as_json(archive: &Index) -> serde_json::Value {
     let buckets =
         archive.buckets().into_iter().map(|bucket| (bucket.clone(), periods(archive.window_of(bucket)).into()));
     let buckets = serde_json::Map::from_iter(buckets);
-    json!({ "window": periods(archive.window()), "buckets": buckets, "damaged": archive.damage })
+    json!({ "era": number, "window": periods(archive.window()), "buckets": buckets, "damaged": archive.damage })
 }

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser};
-use kv_archive::recovery::{Recovered, Recovery};
-use kv_archive::time::{self, PointInTime, format_ms};
+use kv_archive::recovery::{Moment, Recovered, Recovery};
+use kv_archive::time::format_ms;
 use kv_backup::codec::Codec;
 use kv_backup::place::Place;
 use kv_cli_runtime::{CliError, Name, quoted};
@@ -115,16 +115,19 @@ impl KeyOption {
 #[derive(Args, Debug)]
 pub struct TimeOptions {
     /// Use the archive's state at this time: RFC 3339, a local time, such as '10m ago', or latest
-    #[arg(long, value_name = "TIME", value_parser = time::parse)]
-    at: Option<PointInTime>,
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    at: Option<Moment>,
     /// Use the archive's state before the last FLUSHDB or FLUSHALL (until --at), of the buckets that it emptied
     #[arg(long)]
     before_flush: bool,
+    /// If the cluster's clock was set back: the part of the archive to read, as `kv-cli backups` numbers them
+    #[arg(long, value_name = "NUMBER")]
+    era: Option<u32>,
 }
 
 impl TimeOptions {
     pub fn is_set(&self) -> bool {
-        self.at.is_some() || self.before_flush
+        self.at.is_some() || self.before_flush || self.era.is_some()
     }
 
     /// `None` without these options. Without a bucket, it replays all.
@@ -137,17 +140,27 @@ impl TimeOptions {
         if !self.is_set() {
             return Ok(None);
         }
+        if self.at.is_none() && !self.before_flush {
+            return Err(CliError::Usage("--era needs --at or --before-flush".into()));
+        }
         let bucket = bucket.map(|bucket| String::from_utf8_lossy(bucket.as_ref()));
-        let TimeOptions { at, before_flush } = *self;
-        let recovery =
-            Recovery { place: Place::open(place)?, codec: key.codec()?, at, before_flush, bucket: bucket.as_deref() };
+        let TimeOptions { at, before_flush, era } = *self;
+        let recovery = Recovery {
+            place: Place::open(place)?,
+            codec: key.codec()?,
+            at,
+            era,
+            before_flush,
+            bucket: bucket.as_deref(),
+        };
         Box::pin(recovery.run()).await.map(Some)
     }
 
     /// The options that select the same state again, for use in suggested commands.
     pub fn as_arguments(&self, recovered: Option<&Recovered>) -> String {
         let Some(recovered) = recovered else { return String::new() };
-        format!(" --at {}{}", format_ms(recovered.time_ms), if self.before_flush { " --before-flush" } else { "" })
+        let era = recovered.era.map_or(String::new(), |number| format!(" --era {number}"));
+        format!(" --at {}{era}{}", format_ms(recovered.time_ms), if self.before_flush { " --before-flush" } else { "" })
     }
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{at_header, is_reply};
 use crate::message::encode_bulk;
 use crate::raft::snapshot::Snapshot;
-use crate::state::{Header, strings};
+use crate::state::{Header, SKEW_MS_MAX, strings};
 
 /// The contents of [`BasePage::entries`].
 #[derive(Serialize, Deserialize)]
@@ -24,7 +24,9 @@ pub struct BaseEntries {
 pub fn position_of(snapshot: &Snapshot, group: u64, generation: u32, began_ms: u64) -> Position {
     let checkpoint = &snapshot.checkpoint;
     let next_index = checkpoint.applied.next_index();
-    let next_ms = began_ms.max(checkpoint.header.time_ms);
+    // The header keeps the time of a clock that was ahead until the next batch.
+    let is_corrected = checkpoint.header.time_ms > began_ms + SKEW_MS_MAX;
+    let next_ms = if is_corrected { began_ms } else { began_ms.max(checkpoint.header.time_ms) };
     at_header(Position { group, generation, next_index, next_ms, ..Position::default() }, &checkpoint.header)
 }
 

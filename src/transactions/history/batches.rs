@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use kv_core::mutant;
 use kv_node::runtime::env::now;
-use kv_wire::history::{BatchPage, Flush, HistoryResponse, Position};
+use kv_wire::history::{BatchPage, CLOCK_SET_BACK, Flush, HistoryResponse, Position};
 use openraft::{EntryPayload, LogIdOptionExt};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout_at;
@@ -18,12 +18,10 @@ use crate::message::encode_bulk;
 use crate::raft::RaftReplica;
 use crate::raft::types::LogId;
 use crate::state::native::NativeStep;
-use crate::state::{Batch, BatchId, Header, keys, strings};
+use crate::state::{Batch, BatchId, Header, SKEW_MS_MAX, keys, strings};
 
 /// Without a leader, a read still returns what the replica has applied.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
-/// A position that is further ahead of the clock would give all later batches the same time.
-const CLOCK_SETBACK_MS_MAX: u64 = 60_000;
 
 /// An element of [`BatchPage::batches`].
 #[derive(Serialize, Deserialize)]
@@ -64,8 +62,9 @@ pub async fn serve(group: Arc<Group>, after: Position) -> HistoryResponse {
         return mismatch("the bucket has new shards");
     } else if after.generation != replica.generation {
         return mismatch("the shard has recovered from the loss of a majority");
-    } else if after.next_ms > began_ms.max(replica.machine.header().time_ms) + CLOCK_SETBACK_MS_MAX {
-        return mismatch("the cluster's clock was set back");
+    } else if after.next_ms > group.host.now_ms(after.next_ms) + SKEW_MS_MAX {
+        // All later batches would get the same time.
+        return mismatch(CLOCK_SET_BACK);
     }
 
     let start = Position { group: group.id(), ..after };

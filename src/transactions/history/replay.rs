@@ -21,7 +21,7 @@ use crate::message::decode;
 use crate::raft::snapshot::Snapshot;
 use crate::raft::storage::Area;
 use crate::raft::types::Checkpoint;
-use crate::state::{Batch, Header, apply_delta, describe_damage, keys, strings};
+use crate::state::{Batch, Header, SKEW_MS_MAX, apply_delta, describe_damage, keys, strings};
 
 /// The changes that are collected in memory, so that a value that changes often is written once.
 const CHANGES_BYTES_MAX: usize = 32 << 20;
@@ -41,6 +41,11 @@ pub enum ReplayError {
     /// The pages are not the history of one shard.
     Inconsistent(String),
     Scratch(String),
+    /// A batch ran well before the target time by its own clock, but follows that time in the log.
+    RepeatedTime {
+        own_ms: u64,
+        logged_ms: u64,
+    },
 }
 
 impl From<StorageError> for ReplayError {
@@ -94,7 +99,13 @@ impl Replay {
                 return Err(ReplayError::Inconsistent(format!("batch {number} does not follow the previous one")));
             }
             match self.target {
-                Target::Time(target_ms) if time_ms > target_ms => return Ok(true),
+                Target::Time(target_ms) if time_ms > target_ms => {
+                    let own_ms = batch.header.time_ms;
+                    if own_ms + SKEW_MS_MAX < target_ms {
+                        return Err(ReplayError::RepeatedTime { own_ms, logged_ms: time_ms });
+                    }
+                    return Ok(true);
+                }
                 Target::BeforeFlush(flush) if flush.batch == number => {
                     self.flushing = Some(batch);
                     return Ok(true);

@@ -9,6 +9,7 @@
 //! | `d` | the prefix of a discarded tree's pages | the last page that has been deleted |
 //! | `d` | the key of a discarded branch page | the page's hash |
 //! | `s` | name | the progress of restoring a large collection |
+//! | `f` | nothing | the command that has flushed the namespace. Only the log keeps it, for archives. |
 //! | `i` | see [`super::indexes`] | the definitions and entries of search indexes |
 //! | `r` | origin, slot | the replies to a request. These are in the last namespace, which is never flushed. |
 //! | `c` | nothing | the last step that a child of a resharding has taken, also in the last namespace |
@@ -23,6 +24,7 @@ const PAGE: u8 = b'p';
 pub const EXPIRY: u8 = b'x';
 pub const DISCARDED: u8 = b'd';
 pub const INDEX: u8 = b'i';
+const FLUSH: u8 = b'f';
 const STAGED: u8 = b's';
 const REPLIES: u8 = b'r';
 const COPY_POSITION: u8 = b'c';
@@ -125,6 +127,10 @@ pub fn origin(origin: StoreId) -> Vec<u8> {
 
 pub fn replies(origin: StoreId, slot: u32) -> Vec<u8> {
     [&section(REPLY_NAMESPACE, REPLIES)[..], &origin.0.to_be_bytes(), &slot.to_be_bytes()].concat()
+}
+
+pub fn flush_mark(namespace: u64) -> Section {
+    section(namespace, FLUSH)
 }
 
 pub fn copy_position() -> Section {

@@ -77,6 +77,8 @@ pub struct Input {
     pub allows_version_8: bool,
     /// Whether all nodes can keep the indexes of release 0.1.7.
     pub allows_version_9: bool,
+    /// Whether all nodes name the command of a flush that has several parts.
+    pub marks_flushes: bool,
     /// Whether all nodes can decode [`super::Header::cross_slot`], and a step without an effect may start a batch.
     pub records_cross_slot: bool,
 }

@@ -28,6 +28,7 @@ use kv_core::request::Setting;
 use kv_core::value::Record;
 use kv_core::version::from_wall_us;
 use kv_core::{containment, mutant};
+use kv_wire::history::FlushCommand;
 use kv_wire::peer::TopicKind;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -348,6 +349,13 @@ impl Transaction {
             ..self.header
         };
         Ok(())
+    }
+
+    /// Like [`Transaction::flush`], for a client. `command` is `None` if this is its only part.
+    pub fn flush_for(&mut self, command: Option<&FlushCommand>) -> Result<(), Abort> {
+        let mark = keys::flush_mark(self.header.namespace);
+        self.flush()?;
+        if self.input.marks_flushes { self.put(mark, kv_core::msgpack::encode(&command)) } else { Ok(()) }
     }
 
     /// The number of keys. As in Redis, it can include expired ones for a moment if very many expire together.

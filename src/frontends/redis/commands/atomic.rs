@@ -15,7 +15,6 @@ use kv_resp::{Protocol, Reply};
 use kv_transactions::state::{Abort, Settings, StoredRecord, Transaction};
 
 use super::copying::{Existing, parse_copy};
-use super::keyspace::parse_flush;
 use super::lcs::{Comparison, NOT_STRINGS};
 use super::scan::ScanOptions;
 use crate::arguments::{Arguments, check_pattern_length};
@@ -325,12 +324,4 @@ pub fn dbsize(_: &mut Arguments, database: &mut Database) -> CommandResult {
         }
     }
     Ok(Reply::count(count))
-}
-
-pub fn flushdb(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
-    parse_flush(arguments)?;
-    for right in [Right::Write, Right::Read] {
-        database.require(Need::Bucket(right, &database.settings.bucket))?;
-    }
-    database.access(Transaction::flush).map(|()| Reply::OK)
 }

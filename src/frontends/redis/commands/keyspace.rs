@@ -1,21 +1,18 @@
-//! Commands that list, count or delete all keys of a database in one call.
+//! Commands that list or count all keys of a database in one call.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use futures_util::future::join_all;
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use kv_core::access::{Need, Right};
+use kv_core::access::Need;
 use kv_core::allowance::BYTES_PER_WORK_UNIT;
 use kv_core::glob::Pattern;
 use kv_core::id::Partition;
 use kv_core::listing::{Cursor, PAGE_KEYS_MAX};
-use kv_core::request::{Failure, Kind};
+use kv_core::request::Failure;
 use kv_core::shard::{SLOTS, hash_slot};
 use kv_node::runtime::env::Purpose;
-use kv_resp::{Protocol, Reply};
-use kv_transactions::Transactions;
+use kv_resp::Reply;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
@@ -23,15 +20,11 @@ use super::task::{Scope, Task};
 use crate::arguments::{Arguments, check_pattern_length};
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
-use crate::store::group::{StepKind, put_words};
+use crate::store::Client;
 use crate::store::own_slots::SlotSet;
-use crate::store::{Client, bucket_of};
 
 /// Used even for a smaller `COUNT`, so that most partitions take one page.
 pub(super) const PAGE_KEYS_MIN: u32 = 100;
-const FLUSH_PAGE_KEYS: u32 = 256;
-const FLUSH_ATTEMPTS: u32 = 50;
-const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub fn keys(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let (client, pattern) = (session.client.clone(), arguments.bytes()?.clone());
@@ -160,87 +153,4 @@ pub fn dbsize(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
         }
         Ok(Reply::count(count))
     }))
-}
-
-pub fn flushdb(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    flush(arguments, session, session.database..session.database + 1)
-}
-
-pub fn flushall(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    flush(arguments, session, 0..session.node().config.node.resp.databases)
-}
-
-pub(super) fn parse_flush(arguments: &mut Arguments) -> CommandResult<()> {
-    if !matches!(arguments.keyword().as_deref(), None | Some("ASYNC" | "SYNC")) {
-        return Err(CommandError::Syntax);
-    }
-    arguments.end()
-}
-
-fn flush(arguments: &mut Arguments, session: &Session, databases: std::ops::Range<u32>) -> CommandResult<Task> {
-    parse_flush(arguments)?;
-    let mut client = Client::clone(&session.client);
-    let mut buckets = Vec::from_iter(databases.map(|database| bucket_of(session.node(), database)));
-    for bucket in &buckets {
-        client.caller.may(Need::Bucket(Right::Write, bucket))?;
-        client.caller.may(Need::Bucket(Right::Read, bucket))?;
-    }
-    let audit_record = format!("{} in database {}", arguments.command(), session.database);
-    Ok(Task::new(Scope::AllKeys, async move {
-        client.caller.began(&audit_record);
-        let all = Transactions::of(client.node())?;
-        if buckets.iter().any(|bucket| all.is_unused(bucket)) {
-            all.sync_ring().await?;
-        }
-        buckets.retain(|bucket| !all.is_unused(bucket));
-        // `restore --before-flush` matches the flushes of transactional buckets by their times, so the slow deletion of
-        // an ordinary bucket must not run between them.
-        buckets.sort_by_cached_key(|bucket| !client.node().ring.load().buckets.is_transactional(bucket));
-        for bucket in buckets {
-            client.bucket = bucket;
-            let incomplete = |failure| CommandError::Coded(format!("TRYAGAIN some keys are left: {failure}").into());
-            delete_all(&client).await.map_err(incomplete)?;
-        }
-        Ok(Reply::OK)
-    }))
-}
-
-/// Deletes each key at most once, so a write that follows the key's deletion survives.
-async fn delete_all(client: &Client) -> Result<(), Failure> {
-    if client.is_transactional() {
-        let mut step = BytesMut::new();
-        put_words(&mut step, StepKind::Command, Protocol::Resp2, &["flushdb".into()]);
-        let mut shards = Vec::from_iter(client.shards());
-        while !shards.is_empty() {
-            let flush = async |shard| (shard, client.submit(shard, step.clone(), Kind::Write, None).await);
-            for (shard, result) in join_all(std::mem::take(&mut shards).into_iter().map(flush)).await {
-                match result {
-                    Err(failure) if client.is_resharded(shard, &failure) => {
-                        shards.extend(client.children_of(shard).into_iter().flatten());
-                    }
-                    result => drop(result?),
-                }
-            }
-        }
-        return Ok(());
-    }
-    let (mut next, prefix) = (Some(Cursor::START), Bytes::new());
-    while let Some(cursor) = next {
-        let names;
-        (names, next) = retry(|| client.list(&cursor, &prefix, FLUSH_PAGE_KEYS, false)).await?;
-        let keys: Vec<_> = names.iter().map(|name| client.key(Bytes::copy_from_slice(name))).collect();
-        let results = join_all(keys.iter().map(|key| retry(|| client.delete(key)))).await;
-        results.into_iter().try_for_each(|result| result.map(drop))?;
-    }
-    Ok(())
-}
-
-async fn retry<T, F: Future<Output = Result<T, Failure>>>(attempt: impl Fn() -> F) -> Result<T, Failure> {
-    for _ in 1..FLUSH_ATTEMPTS {
-        match attempt().await {
-            Err(failure) if failure.retryable() => tokio::time::sleep(FLUSH_RETRY_DELAY).await,
-            result => return result,
-        }
-    }
-    attempt().await
 }

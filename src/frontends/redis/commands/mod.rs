@@ -11,6 +11,7 @@ pub mod config;
 pub mod connection;
 pub mod copying;
 pub mod cross_key;
+pub mod flush;
 pub mod functions;
 pub mod info;
 pub mod keyspace;

@@ -42,6 +42,8 @@ pub enum StepKind {
     Search,
     /// The string is a step of a [transfer](crate::commands::transfer). Since release 0.1.8.
     Transfer,
+    /// The string is the [`FlushCommand`](kv_wire::history::FlushCommand) that this flush is part of. Since 0.1.8.
+    Flush,
 }
 
 /// Within the reply of an `Exec`, this byte and a position among the messages stand for the reply of `PUBLISH`.
@@ -69,6 +71,7 @@ pub fn parse_step(mut step: Bytes) -> Option<(StepKind, Protocol, Strings)> {
         StepKind::Script,
         StepKind::Search,
         StepKind::Transfer,
+        StepKind::Flush,
     ];
     let kind = *kinds.get(usize::from(kind))?;
     Some((kind, protocol_of(protocol), Strings(step)))

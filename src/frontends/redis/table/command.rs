@@ -113,8 +113,6 @@ pub(super) enum Growth {
 /// How the replies of the shards combine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Gather {
-    /// All are the same.
-    Status,
     Count,
     Listing,
     /// One of them, at random.

@@ -10,7 +10,7 @@ use crate::commands::copying::Existing;
 use crate::commands::cross_key;
 use crate::commands::multi::per_key::msetex;
 use crate::commands::multi::sort::sort;
-use crate::commands::{atomic, keyspace, lcs, scan, siblings, wait};
+use crate::commands::{atomic, flush, keyspace, lcs, scan, siblings, wait};
 use crate::semantics::events::Event;
 use crate::semantics::expiry::{self, EX, EXAT, PX, PXAT, expire, ttl};
 use crate::semantics::{dump, keys};
@@ -175,10 +175,10 @@ pub const ALL_KEYS: &[Command] = &[
     Command::new("dbsize", 1, Read, "", Task(keyspace::dbsize))
         .all_keys(atomic::dbsize, Gather::Count)
         .note("Asks one primary per partition, so it may lag behind writes."),
-    Command::new("flushdb", -1, Write(AddsNothing), "[ASYNC | SYNC]", Task(keyspace::flushdb))
-        .all_keys(atomic::flushdb, Gather::Status)
+    Command::new("flushdb", -1, Write(AddsNothing), "[ASYNC | SYNC]", Task(flush::flushdb))
+        .all_keys(flush::flushdb_in_shard, Gather::Task)
         .note("Deletes key by key; concurrent writes may survive."),
-    Command::new("flushall", -1, Write(AddsNothing), "[ASYNC | SYNC]", Task(keyspace::flushall))
+    Command::new("flushall", -1, Write(AddsNothing), "[ASYNC | SYNC]", Task(flush::flushall))
         .note("Leaves buckets that are not Redis databases alone.")
         .flags(&[Flag::WritesOtherDatabases]),
 ];

@@ -16,7 +16,7 @@ use kv_core::sort::ColdSort;
 use kv_wire::boxed;
 use kv_wire::group::GroupReport;
 use kv_wire::peer::{PeerRequest, PeerResponse};
-use kv_wire::sizes::{BucketSizes, SizeRequest};
+use kv_wire::sizes::{BucketSizes, SizeRequest, UNCOUNTED_PARTITIONS};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -142,7 +142,8 @@ impl NodeHandle {
             [("keys", size.keys), ("bytes", size.bytes)]
                 .map(|(name, count)| (format!("buckets.{bucket}.{name}"), sizes.estimate(count, partitions)))
         });
-        counters.collect()
+        let uncounted = partitions.saturating_sub(sizes.partitions);
+        counters.chain((uncounted > 0).then(|| (UNCOUNTED_PARTITIONS.into(), uncounted.into()))).collect()
     }
 
     #[boxed]

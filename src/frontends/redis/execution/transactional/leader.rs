@@ -20,7 +20,7 @@ use super::plain;
 use crate::commands::atomic::Database;
 use crate::commands::multi::Keyspace;
 use crate::commands::pubsub::check_size;
-use crate::commands::{search, transfer};
+use crate::commands::{flush, search, transfer};
 use crate::error::{CommandError, CommandResult, aborted};
 use crate::execution::authorization::check_grants;
 use crate::execution::blocked::{awaits_new_stream, kind, narrow};
@@ -92,6 +92,11 @@ fn execute(context: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mu
             let reply = transfer::run_step(&strings.next().unwrap_or_default(), &mut step_run.database);
             reply.unwrap_or_else(Reply::from).encode(protocol, out);
         }
+        Some((StepKind::Flush, protocol, mut strings)) => {
+            containment::set_activity("flushdb");
+            let reply = flush::run_step(&strings.next().unwrap_or_default(), &mut step_run.database);
+            reply.unwrap_or_else(Reply::from).encode(protocol, out);
+        }
         None => Reply::from(CommandError::from(malformed("unknown step"))).encode(Protocol::Resp2, out),
     }
     step_run.database.denials.attach(out, start);
@@ -108,7 +113,7 @@ fn declared_keys(step: Bytes) -> Vec<Bytes> {
             let is_command = |part: &Bytes| part.first() != Some(&(StepKind::Exec as u8));
             parts.skip(1).filter(is_command).flat_map(declared_keys).collect()
         }
-        Some((StepKind::EventFilter | StepKind::Search | StepKind::Transfer, ..)) | None => vec![],
+        Some((StepKind::EventFilter | StepKind::Search | StepKind::Transfer | StepKind::Flush, ..)) | None => vec![],
     }
 }
 

@@ -54,7 +54,8 @@ fn plan_forward(mut call: Call, session: &Session, scripts: &mut StagedScripts) 
         call.words[0] = if script.is_read_only { reading } else { writing }.into();
         return Ok(Plan::Forward(Forwarded { inputs: Some(inputs), ..table::resolve(call.words)?.into() }));
     }
-    if call.command.name == "flushdb" {
+    // With several shards, the command's task runs and records it.
+    if call.command.name == "flushdb" && !session.client.is_sharded() {
         session.caller().began(&format!("flushdb in database {}", session.database));
     }
     Ok(Plan::Forward(call.into()))
