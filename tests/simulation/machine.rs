@@ -139,6 +139,11 @@ impl Machine {
         self.recorder.set_clock(sim.elapsed(), self.config.node.id.0, skew_ms);
     }
 
+    /// For the end of a run, when the checkers need the offsets no more.
+    pub fn set_clock_unrecorded(&self, skew_ms: i64) {
+        self.skew_ms.store(skew_ms, Ordering::Relaxed);
+    }
+
     pub fn step_clock(&self, sim: &turmoil::Sim, step_ms: i64) {
         self.set_clock(sim, self.skew_ms.load(Ordering::Relaxed) + step_ms);
     }

@@ -81,6 +81,7 @@ const INDEXES: &[Mutant] =
 
 const SHARED_PAGES: &[Mutant] = &[Mutant::KeepChangesOfFailedStep, Mutant::SkipDirectWrite];
 
+const UNDO: &[Mutant] = &[Mutant::LatestByClock, Mutant::AcceptRepeatedTime, Mutant::SplitFlushAll];
 const ARCHIVE: &[Mutant] = &[Mutant::HideArchiveGap, Mutant::ArchiveUncommittedBatch];
 
 const RESHARDING: &[Mutant] =
@@ -98,6 +99,7 @@ fn is_explored(mutant: &Mutant) -> bool {
         INDEXES,
         SHARED_PAGES,
         ARCHIVE,
+        UNDO,
         RESHARDING,
     ]
     .concat()
@@ -221,6 +223,9 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::SkipDirectWrite, &[0]),
     (Mutant::HideArchiveGap, &[1]),
     (Mutant::ArchiveUncommittedBatch, &[0]),
+    (Mutant::LatestByClock, &[0]),
+    (Mutant::AcceptRepeatedTime, &[0]),
+    (Mutant::SplitFlushAll, &[0]),
     (Mutant::SkipReshardTail, &[1]),
     (Mutant::RetryInChild, &[28]),
     (Mutant::SwapWithoutCheck, &[0]),
@@ -250,6 +255,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         }
         Mutant::ForgetNewerShards => Plan::undone_resharding(44 * seed + 10_061),
         _ if RESHARDING.contains(&mutant) => Plan::resharding(seed),
+        _ if UNDO.contains(&mutant) => Plan::undo(seed),
         _ if ARCHIVE.contains(&mutant) => {
             let mut plan = Plan { has_lasting_faults: false, ..Plan::explore(20 * seed + 8) }.with_archive();
             plan.set_faults(&[Kind::BucketLeader(LeaderFault::Isolate)]);
@@ -663,6 +669,11 @@ fn exploration_catches_the_mutants_of_archives() {
 #[test]
 fn exploration_catches_the_mutants_of_resharding() {
     check_all(|mutant| RESHARDING.contains(mutant));
+}
+
+#[test]
+fn exploration_catches_the_mutants_of_undoing() {
+    check_all(|mutant| UNDO.contains(mutant));
 }
 
 #[test]

@@ -84,6 +84,8 @@ pub struct Plan {
     pub has_indexes: bool,
     pub has_shared_pages: bool,
     pub has_archive: bool,
+    /// Whether [`crate::explore::undo`] follows the workloads, in place of lasting faults.
+    pub has_undo: bool,
     pub has_resharding: bool,
 }
 
@@ -167,6 +169,7 @@ impl Plan {
             has_indexes: false,
             has_shared_pages: false,
             has_archive: false,
+            has_undo: false,
             has_resharding: false,
         }
     }

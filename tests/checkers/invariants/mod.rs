@@ -54,7 +54,8 @@
 //! FlushLockedSource, and its tenants ForwardUnauthorized. Its shared pages catch KeepChangesOfFailedStep and
 //! SkipDirectWrite, and its archive HideArchiveGap and ArchiveUncommittedBatch. During a resharding, strict
 //! serializability catches SkipReshardTail, RetryInChild and SwapWithoutCheck. After a recovery, a bucket must have
-//! the shards that any member knew, which catches ForgetNewerShards.
+//! the shards that any member knew, which catches ForgetNewerShards. Restores under stepping clocks catch
+//! LatestByClock, AcceptRepeatedTime and SplitFlushAll.
 //!
 //! Four more mutants affect only the coordination service and are caught by `tests/simulation/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.

@@ -15,7 +15,8 @@ use bytes::Bytes;
 use kv::client::Client;
 use kv::storage::memory::MemoryDisk;
 use kv_archive::archiver::{Archiver, Settings};
-use kv_archive::format::{DIRECTORY, Directory, Segment};
+use kv_archive::era::Era;
+use kv_archive::format::{Directory, Segment};
 use kv_archive::index::{BadFiles, Chain, ChainListing, Index};
 use kv_archive::replay::{ChainReplay, Damaged, Target};
 use kv_backup::codec::Codec;
@@ -43,9 +44,10 @@ const APPLY_DELAY_MS_MAX: u64 = 200;
 const GAPS: &str = "archive: gaps";
 const BASES: &str = "archive: bases";
 const REPLAYS: &str = "archive: replayed shards";
+const REFUSALS: &str = "archive: refused times";
 
 pub fn labels() -> impl Iterator<Item = String> {
-    [GAPS, BASES, REPLAYS].into_iter().map(String::from)
+    [GAPS, BASES, REPLAYS, REFUSALS].into_iter().map(String::from)
 }
 
 /// During an outage, a write fails before or after it has taken effect.
@@ -101,7 +103,7 @@ impl Archive {
         Archive { seed, is_destructive, recorder, store, faults_end: Notify::new(), last_line: Default::default() }
     }
 
-    fn place(&self) -> Place {
+    pub fn place(&self) -> Place {
         Place { store: self.store.clone(), path: "memory".into() }
     }
 
@@ -129,7 +131,8 @@ impl Archive {
         self.archive(&client, log_bytes, 0).await;
     }
 
-    async fn archive(&self, client: &Client, log_bytes: u64, mut run: u32) {
+    /// Never returns.
+    pub async fn archive(&self, client: &Client, log_bytes: u64, mut run: u32) {
         loop {
             let recorder = self.recorder.clone();
             let last_line = self.last_line.clone();
@@ -156,28 +159,35 @@ impl Archive {
     /// Call it when the cluster is healthy.
     pub async fn finish(&self) -> Result<(), String> {
         self.faults_end.notify_one();
-        let root = Directory { place: self.place().child(DIRECTORY), codec: Codec::inline() };
         let now_ms = EPOCH.as_millis() as u64 + self.recorder.now() / 1000;
         let deadline = Instant::now() + CATCH_UP_TIMEOUT + Duration::from_millis(self.recorder.clock_skew_ms_max());
-        let index = loop {
-            let index = Index::list(&root, &BadFiles::new()).await.map_err(|error| error.to_string())?;
-            if index.window().latest() >= Some(now_ms) {
-                break index;
+        let eras = loop {
+            let eras = Era::list(&self.place(), &Codec::inline(), &BadFiles::new()).await;
+            let eras = eras.map_err(|error| error.to_string())?;
+            if eras.last().is_some_and(|era| era.index.window().latest() >= Some(now_ms)) {
+                break eras;
             } else if Instant::now() > deadline {
                 // The only replica of a shard stays damaged until an operator rescues it, and cannot give a base.
                 if self.is_destructive && self.last_line.borrow().contains("has no healthy replica") {
-                    break index;
+                    break eras;
                 }
                 return Err(format!("the archive does not reach the present: {}", self.last_line.borrow()));
             }
             sleep(Duration::from_millis(500)).await;
         };
+        for Era { root, index, .. } in &eras {
+            self.check_era(root, index).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_era(&self, root: &Directory, index: &Index) -> Result<(), String> {
         if let Some(damage) = index.damage.first() {
             return Err(format!("the archive is damaged: {damage}"));
         }
         for chain in &index.chains {
             self.recorder.count(BASES);
-            self.check_committed(&root, &index, chain).await?;
+            self.check_committed(root, index, chain).await?;
         }
         let rng = &mut StdRng::seed_from_u64(self.seed);
         for bucket in index.buckets() {
@@ -189,7 +199,7 @@ impl Archive {
                 .map(|period| rng.random_range(period.start..period.end.min(busy_until_ms).max(period.start + 1)));
             for time_ms in Vec::from_iter(random.chain(window.periods().iter().map(|period| period.end - 1))) {
                 for chain in index.chains_at(bucket, time_ms).ok_or("a time in the window has no chains")? {
-                    let checked = self.check_replay(&root, &index, chain, time_ms).await;
+                    let checked = self.check_replay(root, index, chain, time_ms).await;
                     checked
                         .map_err(|reason| format!("the archive of {} at {time_ms} {reason}", chain.manifest.shard))?;
                 }
@@ -222,11 +232,17 @@ impl Archive {
     async fn check_replay(&self, root: &Directory, index: &Index, chain: &Chain, time_ms: u64) -> Result<(), String> {
         let replay = ChainReplay { root, index, bad: &BadFiles::new(), chain, target: Target::Time(time_ms) };
         let replayed = replay.run(Arc::new(MemoryDisk::new().open()), 0, &mut Progress::hidden()).await;
+        if replayed.as_ref().is_err_and(|error| error.to_string().contains("shown that time twice")) {
+            self.recorder.count(REFUSALS);
+            return Ok(());
+        }
         let shard = replayed.unwrap().map_err(|Damaged(name)| format!("cannot be replayed, because of {name}"))?;
         self.recorder.count(REPLAYS);
         let group = chain.manifest.start.group;
         let position = shard.position();
-        if let Some(last) = self.applied(group, position)?.filter(|last| last.time_ms > time_ms) {
+        // The last batch of a base may have the time of a clock that was ahead.
+        let is_late = |last: &AppliedBatch| last.time_ms > time_ms && position.batch > chain.manifest.start.batch;
+        if let Some(last) = self.applied(group, position)?.filter(is_late) {
             return Err(format!("has batch {}, whose time is {}", position.batch, last.time_ms));
         }
         let margin_ms = self.recorder.clock_skew_ms_max() + APPLY_DELAY_MS_MAX;

@@ -72,7 +72,9 @@ impl Plan {
         if seed % 44 == 29 {
             return Plan::undone_resharding(seed);
         }
-        let plan = if matches!(seed % 7, 2 | 5) { plan.with_archive() } else { plan };
+        let mut plan = if matches!(seed % 7, 2 | 5) { plan.with_archive() } else { plan };
+        // Certificates would expire, and the other plans have their own use for the databases.
+        plan.has_undo = matches!(seed % 40, 12 | 16 | 28) && !plan.has_lasting_faults && !plan.is_locked;
         let is_forced = number("KV_SIM_RESHARD").is_some() || super::FAILED_WITH_RESHARDING.contains(&seed);
         if matches!(seed % 11, 1 | 4 | 7) || is_forced { plan.with_resharding() } else { plan }
     }
@@ -97,6 +99,18 @@ impl Plan {
         let snapshots = SnapshotUse { precedes_restart: false, is_declared: rng.random() };
         plan.exploration = Some(Exploration { is_destructive: true, snapshots, partitions: 4, replication, buckets });
         plan.with_resharding()
+    }
+
+    /// Little else than [`super::undo`].
+    pub fn undo(seed: u64) -> Plan {
+        let mut plan = Plan { has_undo: true, is_locked: false, ..Plan::of(seed) };
+        plan.use_small_cluster(&mut StdRng::seed_from_u64(seed));
+        plan.guests = 0;
+        plan.deeds.clear();
+        plan.set_faults(&[Kind::Reboot]);
+        plan.habits.duration = Duration::from_secs(1);
+        plan.habits.characters = &[];
+        plan
     }
 
     pub fn with_archive(self) -> Plan {
@@ -451,6 +465,7 @@ pub fn describe(plan: &Plan) -> String {
         ("indexes", plan.has_indexes),
         ("shared pages", plan.has_shared_pages),
         ("archive", plan.has_archive),
+        ("undo", plan.has_undo),
         ("resharding", plan.has_resharding),
         ("zones", plan.zones.is_some()),
         ("reaping", plan.grace_ms.is_some()),

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use kv_test_support::lock::lock;
 use kv_test_support::numbers::number;
 
-use super::{archive, lasting, plans, recovery, replay, resharding};
+use super::{archive, lasting, plans, recovery, replay, resharding, undo};
 use crate::recorder::Counts;
 
 /// For one seed, including its shrinking.
@@ -68,7 +68,7 @@ fn fresh_seeds_pass() {
     println!("exploring from seed {first}");
     let next = AtomicU64::new(first);
     let labels = plans::labels().chain(recovery::labels()).chain(lasting::labels()).chain(archive::labels());
-    let labels = labels.chain(resharding::labels());
+    let labels = labels.chain(resharding::labels()).chain(undo::labels());
     let counts = Mutex::new(Counts::from_iter(labels.map(|label| (label, 0))));
     let failed = Mutex::new(vec![]);
     let work = || {
