@@ -17,7 +17,7 @@ const WRITES: &str = "SET string a; SET expiring b PXAT 4000000000000; INCRBY co
     XADD stream 1-1 f v; XGROUP CREATE stream g 0; XREADGROUP GROUP g c STREAMS stream >; SET gone x; DEL gone";
 
 /// The values of each key, without the times of their writes.
-fn contents(nodes: &Nodes, bucket: &str) -> BTreeMap<String, Value> {
+pub fn contents(nodes: &Nodes, bucket: &str) -> BTreeMap<String, Value> {
     let entry = |line| {
         let mut entry: Value = serde_json::from_str(line).unwrap();
         for value in entry["values"].as_array_mut().unwrap() {

@@ -74,6 +74,7 @@ mod repaired;
 mod replication_factor;
 mod resp;
 mod restored;
+mod rewind;
 mod rolled_back;
 mod rolling_restart;
 mod s3;

@@ -20,8 +20,8 @@ pub fn confirmed(question: &str, yes: bool, output: &mut Output) -> Result<bool,
         return Err(unanswered());
     }
     output.flush()?;
-    // The answer can still be read if standard error is closed.
-    let mut stderr = io::stderr().lock();
+    // It stays unlocked, so that another thread can report a signal. The answer can be read even if it is closed.
+    let mut stderr = io::stderr();
     let _ = write!(stderr, "{question} [y/N] ").and_then(|()| stderr.flush());
     let stdin = io::stdin();
     let mut answer = vec![];

@@ -308,6 +308,6 @@ async fn a_restore_counts_the_keys_that_it_leaves_unchanged() {
     redis.expect("SET a 1; SET b 1; RPUSH c 1", "1").await;
     server.admin("backup saved").unwrap();
     redis.expect("SET a 2; DEL b", "1").await;
-    assert_contains(&server.admin("restore saved").unwrap(), &["left unchanged: 2 keys"]);
+    assert_contains(&server.admin("restore saved --skip-existing").unwrap(), &["left unchanged: 2 keys"]);
     redis.expect("MGET a b", "[2, 1]").await;
 }
