@@ -119,7 +119,7 @@ pub struct TimeOptions {
     at: Option<Moment>,
     /// Use the archive's state before the last FLUSHDB or FLUSHALL (until --at), of the buckets that it emptied
     #[arg(long)]
-    before_flush: bool,
+    pub before_flush: bool,
     /// If the cluster's clock was set back: the part of the archive to read, as `kv-cli backups` numbers them
     #[arg(long, value_name = "NUMBER")]
     era: Option<u32>,

@@ -41,7 +41,7 @@ impl Restore {
         check_describes(backup, &selection, recovered.is_some(), &client)?;
         let mut interrupt = Interrupt::listen()?;
         let metadata = if self.data_only { None } else { backup.metadata().await? };
-        let is_whole = selection.buckets.is_none() && selection.prefix.is_empty();
+        let is_whole = self.bucket.is_none() && self.prefix.is_none() && !self.time.before_flush;
         let metadata_plan = match is_whole {
             true => MetadataPlan::of_cluster(self, &client, backup, metadata.as_ref(), &mut interrupt).await?,
             false => MetadataPlan::of_missing_buckets(&client, backup, &selection, &mut interrupt).await?,
