@@ -6,20 +6,21 @@
 use std::error::Error;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use std::{env, fs, io};
 
 use bytes::Bytes;
-use futures_util::TryFutureExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as ConfigKey, Checksum};
 use object_store::client::{HttpError, HttpErrorKind};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path as ObjectPath;
 use object_store::{
     Certificate, ClientConfigKey, ClientOptions, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig,
     RetryError,
 };
 use reqwest::Url;
+use tokio::time::timeout;
 
 use crate::retry::with_retries;
 use crate::store::{FileInfo, Listing, Store, StoreFuture};
@@ -29,6 +30,9 @@ mod tests;
 
 pub const SCHEME: &str = "s3";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// A first attempt has this long, and the time of its transfer at the following rate.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 300 } else { 4000 });
+const BYTES_PER_S_MIN: u64 = 128 << 10;
 /// S3 sends these with the status 400 or 409, although the same request can succeed later.
 const TRANSIENT_CODES: [&str; 5] =
     ["RequestTimeout", "IncompleteBody", "BadDigest", "OperationAborted", "ConditionalRequestConflict"];
@@ -93,9 +97,16 @@ impl S3Store {
 
 impl Store for S3Store {
     fn read(&self, path: PathBuf, range: Option<Range<u64>>) -> StoreFuture<'_, Bytes> {
-        request(&path, move |object| {
-            let options = GetOptions::new().with_range(range.clone());
-            async move { self.client.get_opts(&object, options).await?.bytes().await }
+        Box::pin(async move {
+            let object = &object_path(&path)?;
+            let patience = &Patience::default();
+            let range = &range;
+            let get = || async move {
+                let options = GetOptions::new().with_range(range.clone());
+                let response = patience.limit(0, self.client.get_opts(object, options)).await?;
+                patience.limit(response.range.end - response.range.start, response.bytes()).await
+            };
+            with_retries(is_outage, get).await
         })
     }
 
@@ -117,20 +128,34 @@ impl Store for S3Store {
     }
 
     fn list(&self, path: PathBuf) -> StoreFuture<'_, Listing> {
-        request(&path, move |object| async move {
-            let listed = self.client.list_with_delimiter(Some(&object)).await?;
+        Box::pin(async move {
+            let object = object_path(&path)?;
+            let prefix = (!object.as_ref().is_empty()).then(|| format!("{object}/"));
             let name = |path: &ObjectPath| path.filename().unwrap_or_default().to_string();
             let file = |meta: &ObjectMeta| {
                 let modified_ms = meta.last_modified.timestamp_millis().try_into().unwrap_or(0);
                 (name(&meta.location), FileInfo { bytes: meta.size, modified_ms })
             };
-            let directories = listed.common_prefixes.iter().map(name).collect();
-            Ok(Listing { directories, files: listed.objects.iter().map(file).collect() })
+            let mut listing = Listing::default();
+            let mut options = PaginatedListOptions { delimiter: Some("/".into()), ..Default::default() };
+            // Each page has its own retries, because a long listing would rarely get through a throttle at once.
+            loop {
+                let page = request(0, || self.client.list_paginated(prefix.as_deref(), options.clone())).await?;
+                listing.directories.extend(page.result.common_prefixes.iter().map(name));
+                listing.files.extend(page.result.objects.iter().map(file));
+                options.page_token = page.page_token.filter(|token| !token.is_empty());
+                if options.page_token.is_none() {
+                    return Ok(listing);
+                }
+            }
         })
     }
 
     fn delete(&self, path: PathBuf) -> StoreFuture<'_, ()> {
-        request(&path, move |object| async move { self.client.delete(&object).await })
+        Box::pin(async move {
+            let object = object_path(&path)?;
+            request(0, || self.client.delete(&object)).await
+        })
     }
 
     /// Two services can have buckets of the same name.
@@ -162,20 +187,40 @@ fn checked(key: ConfigKey, value: &str) -> Result<String, &'static str> {
     }
 }
 
-fn put<'a>(client: &'a AmazonS3, url: &Path, content: &'a Bytes) -> StoreFuture<'a, ()> {
-    request(url, move |object| async move { client.put(&object, content.clone().into()).await.map(drop) })
+async fn put(client: &AmazonS3, url: &Path, content: &Bytes) -> io::Result<()> {
+    let object = object_path(url)?;
+    request(content.len() as u64, || client.put(&object, content.clone().into())).await.map(drop)
 }
 
-fn request<'a, T: Send + 'a, F: Future<Output = object_store::Result<T>> + Send + 'a>(
-    url: &Path,
-    send: impl Fn(ObjectPath) -> F + Send + 'a,
-) -> StoreFuture<'a, T> {
+fn object_path(url: &Path) -> io::Result<ObjectPath> {
     // The first two components are the scheme and the bucket.
-    let object = ObjectPath::parse(PathBuf::from_iter(url.components().skip(2)).to_string_lossy());
-    Box::pin(async move {
-        let object = object.map_err(io::Error::other)?;
-        with_retries(is_outage, move || send(object.clone()).map_err(describe)).await
-    })
+    ObjectPath::parse(PathBuf::from_iter(url.components().skip(2)).to_string_lossy()).map_err(io::Error::other)
+}
+
+/// Sends a request that transfers about `bytes`, with retries.
+async fn request<T, F: Future<Output = object_store::Result<T>>>(bytes: u64, send: impl Fn() -> F) -> io::Result<T> {
+    let patience = Patience::default();
+    with_retries(is_outage, || patience.limit(bytes, send())).await
+}
+
+/// The time limit of one request's attempts. The library has only one limit for all requests, which must fit the
+/// largest upload.
+#[derive(Default)]
+struct Patience {
+    stalls: AtomicU32,
+}
+
+impl Patience {
+    async fn limit<T>(&self, bytes: u64, attempt: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
+        // The limit doubles after each stall, so that a slow service or link still gets through.
+        let factor = 2u32.saturating_pow(self.stalls.load(Ordering::Relaxed));
+        let limit = (RESPONSE_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_S_MIN)).saturating_mul(factor);
+        let Ok(result) = timeout(limit, attempt).await else {
+            self.stalls.fetch_add(1, Ordering::Relaxed);
+            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("S3 has not answered within {limit:?}")));
+        };
+        result.map_err(describe)
+    }
 }
 
 fn is_outage(error: &io::Error) -> bool {

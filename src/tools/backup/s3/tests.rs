@@ -15,7 +15,7 @@ use crate::retry::RETRY_PERIOD;
 const LISTING: &str = "<ListBucketResult><CommonPrefixes><Prefix>a/b/</Prefix></CommonPrefixes></ListBucketResult>";
 
 /// A server on loopback. `respond` gets the number and the head of each request, which must have no body.
-fn serve(respond: impl Fn(usize, &str) -> String + Send + 'static) -> Place {
+fn serve(respond: impl Fn(usize, &str) -> String + Send + Sync + 'static) -> Place {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let builder = AmazonS3Builder::new()
         .with_endpoint(format!("http://{}", listener.local_addr().unwrap()))
@@ -23,11 +23,13 @@ fn serve(respond: impl Fn(usize, &str) -> String + Send + 'static) -> Place {
         .with_access_key_id("test")
         .with_secret_access_key("test")
         .with_bucket_name("backups");
+    let respond = Arc::new(respond);
     thread::spawn(move || {
         for (number, mut client) in listener.incoming().flatten().enumerate() {
             let lines = BufReader::new(&client).lines().map_while(Result::ok);
             let head = String::from_iter(lines.take_while(|line| !line.is_empty()));
-            _ = client.write_all(respond(number, &head).as_bytes());
+            let respond = respond.clone();
+            thread::spawn(move || client.write_all(respond(number, &head).as_bytes()));
         }
     });
     Place { store: Arc::new(S3Store::new(builder).unwrap()), path: "s3://backups/a".into() }
@@ -80,4 +82,43 @@ async fn an_upload_works_whether_a_checksum_is_required_or_rejected() {
             place.write(name, Bytes::new()).await.unwrap();
         }
     }
+}
+
+#[tokio::test]
+async fn an_unanswered_request_is_repeated() {
+    let place = serve(|number, _| {
+        if number % 2 == 0 {
+            thread::sleep(REQUEST_TIMEOUT);
+        }
+        response(200, LISTING)
+    });
+    let all = async {
+        place.write("file", Bytes::new()).await?;
+        place.read("file", None).await?;
+        place.list().await?;
+        place.delete("file").await
+    };
+    timeout(REQUEST_TIMEOUT / 10, all).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_slow_service_gets_more_time() {
+    let place = serve(|_, _| {
+        thread::sleep(RESPONSE_TIMEOUT * 3 / 2);
+        response(200, LISTING)
+    });
+    place.list().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_listing_continues_at_the_page_that_failed() {
+    let place = serve(|number, head| {
+        let token = head.split_once("continuation-token=").map(|(_, rest)| &rest[..1]);
+        let page: u8 = token.map_or(0, |token| token.parse().unwrap());
+        let next =
+            if page < 4 { format!("<NextContinuationToken>{}</NextContinuationToken>", page + 1) } else { "".into() };
+        let listing = LISTING.replace("a/b/", &format!("a/{page}/")).replace("</List", &format!("{next}</List"));
+        if number % 3 == 2 { refusal(503, "SlowDown") } else { response(200, &listing) }
+    });
+    assert_eq!(place.list().await.unwrap().directories.len(), 5);
 }
