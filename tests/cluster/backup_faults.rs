@@ -149,7 +149,8 @@ async fn the_backups_before_a_reported_loss_stay_until_it_is_dismissed() {
     cli(&nodes, "coord delete --force /kv/loss-node-1");
     assert_reports(&nodes, "export --backup single", true, "after a possible data loss");
     assert_reports(&nodes, "restore single --bucket default --into copy", true, "after a possible data loss");
-    assert_reports(&nodes, "restore series --overwrite-metadata", true, "after a possible data loss");
+    let choice = format!("{} is the last one before a loss", earlier[2].file_name().unwrap().display());
+    assert_reports(&nodes, "restore series", false, &choice);
     back_up(&nodes, " --keep 1 --full");
     assert_eq!(fs::read_dir(nodes.cluster.path("series")).unwrap().count(), 1);
 }

@@ -8,7 +8,10 @@ use kv_cli_runtime::{CliError, note};
 use kv_coordination::registry::ROOT;
 use kv_coordination::registry::losses::LossRecord;
 
-use crate::manifest::checksum;
+use crate::gap::Gap;
+use crate::manifest::{Manifest, checksum};
+use crate::place::Place;
+use crate::series::Series;
 
 /// The path of each record, with a checksum that tells it from an earlier one at that path.
 pub type LossIds = BTreeSet<String>;
@@ -18,6 +21,33 @@ pub fn warn(losses: &LossIds) {
     if !losses.is_empty() {
         note("warning: the backup was taken after a possible data loss; an earlier one may have keys that it lacks");
     }
+}
+
+/// Refuses to choose the backup `name` of a series if an earlier one is from before one of its losses. Either may have
+/// the only copy of some keys.
+pub(crate) async fn check_newest(place: &Place, name: &str, newest: &Manifest) -> Result<(), CliError> {
+    if newest.losses.is_empty() {
+        return Ok(());
+    }
+    let series = Series::list(place).await?;
+    let earlier = Vec::from_iter(series.intact().take_while(|(other, _)| *other != name));
+    let mut remaining = newest.losses.clone();
+    let mut choices = String::new();
+    for (name, backup) in earlier.into_iter().rev() {
+        let has_all_keys = backup.cluster_id == newest.cluster_id && !backup.gaps.iter().any(Gap::affects_keys);
+        if has_all_keys && !remaining.is_subset(&backup.losses) {
+            remaining.retain(|loss| backup.losses.contains(loss));
+            choices += &format!("\n  {} is the last one before a loss", place.child(name).path.display());
+        }
+    }
+    if choices.is_empty() {
+        return Ok(());
+    }
+    Err(place.error(format!(
+        "the newest backup was taken after a possible data loss, and may lack keys; nothing was read. Name one of \
+         these instead, or restore them in this order:\n  {} is the newest{choices}",
+        place.child(name).path.display()
+    )))
 }
 
 /// The records in the znodes of a stopped node.

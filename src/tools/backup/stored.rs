@@ -60,6 +60,7 @@ impl StoredBackup {
                 incomplete.get_or_insert(backup);
                 continue;
             }
+            losses::check_newest(series, name, &backup.manifest).await?;
             match incomplete {
                 Some(newer) => note(format_args!(
                     "warning: reading the newest backup with all keys, {name}; {} is newer, but incomplete",
