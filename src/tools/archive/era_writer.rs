@@ -152,6 +152,9 @@ impl EraWriter {
             }
             head_failures.record(session, self.write_head().await);
             record_failures.record(session, self.report_window().await);
+            if let Some(error) = session.take_fatal_error() {
+                return Err(error);
+            }
             session.next_round().await;
         }
     }

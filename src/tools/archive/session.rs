@@ -2,10 +2,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::env;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kv_cli_runtime::CliError;
+use kv_cli_runtime::{CliError, Exit};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
@@ -51,6 +52,8 @@ pub struct Session {
     pub created_after_ms: RefCell<BTreeMap<String, u64>>,
     pub segment_permits: Semaphore,
     pub base_permits: Semaphore,
+    /// An error that no retry of this process can end.
+    fatal_error: Cell<Option<CliError>>,
     last_chain: Cell<u64>,
     began: Instant,
 }
@@ -76,6 +79,7 @@ impl Session {
             created_after_ms: RefCell::default(),
             segment_permits: Semaphore::new(CONCURRENT_SEGMENTS),
             base_permits: Semaphore::new(CONCURRENT_BASES),
+            fatal_error: Cell::new(None),
             last_chain: last_chain.into(),
             began: Instant::now(),
         }
@@ -89,6 +93,10 @@ impl Session {
     pub async fn next_round(&self) {
         let rounds = self.began.elapsed().as_millis() / self.settings.interval.as_millis() + 1;
         sleep_until(self.began + self.settings.interval * rounds as u32).await;
+    }
+
+    pub fn take_fatal_error(&self) -> Option<CliError> {
+        self.fatal_error.take()
     }
 
     pub fn new_chain_name(&self) -> String {
@@ -105,28 +113,37 @@ impl Session {
     }
 }
 
-/// Warns of a step that keeps failing, and says when it works again.
+/// Warns of a step that keeps failing, and says when it works again. Ends the archiver if it never can.
 pub struct FailureLog {
     what: String,
     /// When the next warning is due.
     warn_at: Option<Instant>,
     has_warned: bool,
+    /// Since when every attempt has failed for its credentials.
+    refused_at: Option<Instant>,
 }
 
 impl FailureLog {
     /// `what` continues "cannot …".
     pub fn new(what: String) -> FailureLog {
-        FailureLog { what, warn_at: None, has_warned: false }
+        FailureLog { what, warn_at: None, has_warned: false, refused_at: None }
     }
 
     pub fn record<T>(&mut self, session: &Session, result: Result<T, CliError>) -> Option<T> {
         let now = Instant::now();
-        match &result {
-            Ok(_) => {
+        let is_refused = result.as_ref().is_err_and(is_incurable);
+        self.refused_at = is_refused.then(|| self.refused_at.unwrap_or(now));
+        match result {
+            Ok(value) => {
                 self.warn_at = None;
                 if std::mem::take(&mut self.has_warned) {
                     session.log(format!("note: can {} again", self.what));
                 }
+                return Some(value);
+            }
+            // A node may refuse a client for a moment, while it starts or the cluster changes its users.
+            Err(error) if self.refused_at.is_some_and(|at| at + WARN_AFTER <= now) => {
+                session.fatal_error.set(Some(error))
             }
             Err(error) => {
                 // The place has had its retries already.
@@ -138,6 +155,16 @@ impl FailureLog {
                 }
             }
         }
-        result.ok()
+        None
+    }
+}
+
+/// The process cannot get other credentials than those that it was started with.
+fn is_incurable(error: &CliError) -> bool {
+    match error {
+        CliError::Storage { reason, .. } => {
+            reason.contains("ExpiredToken") && env::var_os("AWS_SESSION_TOKEN").is_some()
+        }
+        error => error.exit() == Exit::Denied,
     }
 }

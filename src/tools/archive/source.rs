@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kv_cli_runtime::CliError;
+use kv_cli_runtime::{CliError, Exit};
 use kv_client::{Client, ClientError, Failure};
 use kv_core::id::{ClusterId, NodeId};
 use kv_wire::client::{BackupCommand, ClientRequest, ClientResponse};
@@ -81,7 +81,11 @@ impl Source {
         let answers = join_all(self.members().into_iter().map(keep)).await;
         match answers.iter().flatten().min() {
             Some(now_ms) => Ok(*now_ms),
-            None => answers.into_iter().next().unwrap_or_else(|| Err(CliError::unexpected_response())),
+            None => {
+                // A denial says more than a node that is down.
+                let error = answers.into_iter().filter_map(Result::err).min_by_key(|it| it.exit() != Exit::Denied);
+                Err(error.unwrap_or_else(CliError::unexpected_response))
+            }
         }
     }
 

@@ -108,6 +108,11 @@ impl ConnectOptions {
             .relay(true))
     }
 
+    /// Reads the files that name the addresses anew.
+    pub fn servers(&self) -> Result<Vec<String>, CliError> {
+        self.addresses(None, std::env::var(KV_SERVERS).ok())
+    }
+
     pub fn tls(&self) -> Option<&Path> {
         self.tls.as_deref().filter(|file| !file.as_os_str().is_empty())
     }

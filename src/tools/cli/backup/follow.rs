@@ -31,6 +31,21 @@ const EVERY_DEFAULT: Duration = Duration::from_secs(6 * 3600);
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1800);
 
+struct Running {
+    /// The addresses that the options gave at the start.
+    servers: Vec<String>,
+    client: Client,
+    archiver: Archiver,
+}
+
+fn advised(error: CliError) -> CliError {
+    let advice = "The archive has stopped. Start it again as an administrator, with the current secret in KV_SECRET.";
+    match error {
+        CliError::Client(error) if error.is_denied() => CliError::Advised { error, advice: advice.into() },
+        other => other,
+    }
+}
+
 impl Backup {
     pub(super) async fn follow(
         &self,
@@ -40,38 +55,80 @@ impl Backup {
         interrupt: &mut Interrupt,
         output: &mut Output,
     ) -> Result<Exit, CliError> {
+        let mut running = interrupt.cancels(Box::pin(self.start(connection, place, codec, self.full))).await?;
+        let mut mode = if self.full { Mode::Full } else { Mode::Cheapest };
+        let mut signal = Exit::Done;
+        let mut backup_interrupt = Interrupt::listen()?;
+        let is_complete = loop {
+            let Running { servers, client, archiver } = &running;
+            let stop = async { signal = interrupt.recv().await };
+            let job = BackupJob { client, place, nodes: &[], mib_per_s: self.mib_per_s };
+            let backups = async {
+                self.take_backups(&job, codec, archiver, &mut mode, &mut backup_interrupt, output).await;
+                std::future::pending().await
+            };
+            let moved = tokio::select! {
+                result = Box::pin(archiver.run(stop)) => break result.map_err(advised)?,
+                moved = Box::pin(self.start_after_move(servers, connection, place, codec)) => moved?,
+                never = Box::pin(backups) => never,
+            };
+            running = moved;
+            if signal != Exit::Done {
+                break running.archiver.run(async {}).await?;
+            }
+        };
+        let end = running.archiver.window().map(|window| format!("ends at {}", format_ms(window.until_ms)));
+        let outcome = if is_complete { "stopped" } else { "stopped without archiving the last writes" };
+        note(format_args!("{outcome}; the recovery window {}", end.unwrap_or("is empty".into())));
+        Ok(if is_complete { Exit::Done } else { signal })
+    }
+
+    async fn start(
+        &self,
+        connection: &ConnectOptions,
+        place: &Place,
+        codec: &Codec,
+        is_full: bool,
+    ) -> Result<Running, CliError> {
         let settings = Settings {
             interval: INTERVAL,
             log_bytes: self.log_size.unwrap_or(LOG_BYTES_DEFAULT),
             base_bytes_min: BASE_BYTES_MIN,
-            is_full: self.full,
+            is_full,
             run: RandomState::new().hash_one(now_ms()) as u32,
             log: Box::new(note),
         };
-        let start = async {
-            let client = connection.connect(None).await?;
-            self.check_place(&client, place, codec).await?;
-            let archiver = Archiver::start(client.clone(), place.clone(), codec.clone(), settings).await?;
-            Ok((client, archiver))
-        };
-        let (client, archiver) = interrupt.cancels(Box::pin(start)).await?;
+        let servers = connection.servers()?;
+        let client = connection.connect(None).await?;
+        self.check_place(&client, place, codec).await?;
+        let archiver = Archiver::start(client.clone(), place.clone(), codec.clone(), settings).await?;
+        Ok(Running { servers, client, archiver })
+    }
 
-        let mut signal = Exit::Done;
-        let stop = async { signal = interrupt.recv().await };
-        let job = BackupJob { client: &client, place, nodes: &[], mib_per_s: self.mib_per_s };
-        let mut backup_interrupt = Interrupt::listen()?;
-        let backups = async {
-            self.take_backups(&job, codec, &archiver, &mut backup_interrupt, output).await;
-            std::future::pending().await
-        };
-        let is_complete = tokio::select! {
-            result = Box::pin(archiver.run(stop)) => result?,
-            never = Box::pin(backups) => never,
-        };
-        let end = archiver.window().map(|window| format!("ends at {}", format_ms(window.until_ms)));
-        let outcome = if is_complete { "stopped" } else { "stopped without archiving the last writes" };
-        note(format_args!("{outcome}; the recovery window {}", end.unwrap_or("is empty".into())));
-        Ok(if is_complete { Exit::Done } else { signal })
+    /// Waits until `--node-dir` or `--config` names other addresses, and they answer. A client learns of a new address
+    /// only from a node that it still reaches.
+    async fn start_after_move(
+        &self,
+        servers: &[String],
+        connection: &ConnectOptions,
+        place: &Place,
+        codec: &Codec,
+    ) -> Result<Running, CliError> {
+        loop {
+            sleep(INTERVAL).await;
+            if connection.servers().is_ok_and(|current| current != servers) {
+                match self.start(connection, place, codec, false).await {
+                    Ok(running) => {
+                        note(format_args!("note: the servers are now {}", running.servers.join(",")));
+                        return Ok(running);
+                    }
+                    Err(error) if error.exit() == Exit::Denied => return Err(advised(error)),
+                    Err(error) if error.exit() == Exit::Usage => return Err(error),
+                    // The node may still be starting. The present archiver warns meanwhile.
+                    Err(_) => {}
+                }
+            }
+        }
     }
 
     /// The archiver checks its own files. The series must fit too, because every backup would fail otherwise.
@@ -97,21 +154,21 @@ impl Backup {
         job: &BackupJob<'_>,
         codec: &Codec,
         archiver: &Archiver,
+        mode: &mut Mode,
         interrupt: &mut Interrupt,
         output: &mut Output,
     ) {
-        let mut mode = if self.full { Mode::Full } else { Mode::Cheapest };
         let mut retry_delay = RETRY_DELAY_MIN;
         loop {
             let result = async {
-                if mode != Mode::Full {
+                if *mode != Mode::Full {
                     interrupt.cancels(self.await_next_backup(job.place)).await?;
                 }
-                let taken = self.take(job, None, codec, mode, interrupt, output).await;
+                let taken = self.take(job, None, codec, *mode, interrupt, output).await;
                 // A closed pipe must not end the archive.
                 _ = output.flush();
                 taken?;
-                mode = Mode::Cheapest;
+                *mode = Mode::Cheapest;
                 interrupt.cancels(self.prune_archive(job, archiver)).await
             };
             match result.await {
