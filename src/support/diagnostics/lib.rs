@@ -1,6 +1,7 @@
 //! Turns the reports of nodes into problems and advice, so that `kv-cli status` and the web console say the same.
 
 pub mod advice;
+pub mod archives;
 pub mod groups;
 pub mod impairments;
 pub mod internal_errors;

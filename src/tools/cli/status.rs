@@ -11,6 +11,7 @@ use kv_coordination::registry::{ArchiveReport, BackupPlaces, LastBackup};
 use kv_core::id::NodeId;
 use kv_core::impairment::{Fitness, Impairment};
 use kv_core::ring::{Member, Ring};
+use kv_diagnostics::archives::{self, has_stopped};
 use kv_diagnostics::redundancy::single_points;
 use kv_diagnostics::zones::{has_zones, pairs};
 use kv_wire::report::{Inspect, Inspection, PeerReport, ServiceReport, StatsReport, StatusReport};
@@ -35,7 +36,8 @@ For a transactional bucket, VOTERS counts the healthy replicas, and LAG is the n
 the slowest one lacks.
 
 Notes name each node whose loss can stop the coordination service, a transactional bucket or quorum requests. They \
-also say why a node is slow, and which nodes cannot connect to which.
+also say why a node is slow, and which nodes cannot connect to which, and name each archive whose recovery window \
+has stopped.
 
 With several named zones, ROUND TRIP is the longest that a node of one zone measures to the other, and REPLICATION LAG \
 is the age of the oldest write that the other zone has not acknowledged.
@@ -95,6 +97,11 @@ impl Status {
         if output.is_json() {
             let nodes: Vec<_> =
                 reports.iter().map(|(member, response)| as_json(member, response, &listeners)).collect();
+            let archives = Vec::from_iter(archives.iter().map(|archive| {
+                let mut shown = json!(archive);
+                shown["has_stopped"] = json!(has_stopped(archive));
+                shown
+            }));
             output.json(&json!({
                 "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes,
                 "partitions_without_majority": without_majority, "transactional_buckets": groups,
@@ -174,6 +181,9 @@ impl Status {
         }
         for advice in single_points.iter().map(|point| point.advise("")) {
             output.brief_advice(&advice);
+        }
+        for advice in archives::advise(&archives, &connection.as_arguments(None)) {
+            output.advice(&advice);
         }
         groups::print_non_atomic(&stats, &connection.as_arguments(None), output);
         internal_errors::print(&internal_errors::find(&stats), output);

@@ -3,11 +3,11 @@
 use kv_coordination::registry::BackupPlaces;
 use kv_core::containment;
 use kv_core::recovery::{BrokenLinks, Step};
-use kv_diagnostics::advice::format::{count, expiry, quoted, uptime};
+use kv_diagnostics::advice::format::{count, expiry, quoted};
 use kv_diagnostics::advice::{Advice, advise, has_leader, steps};
 use kv_diagnostics::redundancy::single_points;
 use kv_diagnostics::resharding;
-use kv_diagnostics::{groups, impairments, internal_errors};
+use kv_diagnostics::{archives, groups, impairments, internal_errors};
 use kv_node::NodeHandle;
 use kv_wire::group::{GroupReport, ShardReport};
 use kv_wire::report::{ClusterReport, Finding};
@@ -15,9 +15,6 @@ use kv_wire::sample::Sample;
 use serde::Serialize;
 
 use super::outage::{self, Outage};
-
-/// The alert `KvArchiveOld` fires after the same time.
-const ARCHIVE_AGE_S_MAX: u64 = 300;
 
 #[derive(Serialize)]
 pub struct Problem {
@@ -96,19 +93,9 @@ fn follows_from_outage(finding: &Finding, report: &ClusterReport) -> bool {
 }
 
 pub fn of_backups(places: &BackupPlaces, now_ms: u64, options: &str) -> Vec<Problem> {
-    let mut problems = vec![];
-    for archive in places.archives(now_ms).iter().filter(|archive| archive.age_s > ARCHIVE_AGE_S_MAX) {
-        let place = archive.place.escape_debug();
-        let age = uptime(archive.age_s);
-        let summary = match archive.window.from_ms {
-            Some(_) => format!("The archive {place} has recorded nothing for {age}."),
-            None => format!("The archive {place} has no recovery window after {age}."),
-        };
-        let detail = "Recent writes cannot be restored from it. Start `kv-cli backup --follow` again, or read its log; \
-                      a large first base can take this long. Only if the archiver is retired, run:";
-        let command = format!("kv-cli{options} backups {} --forget", quoted(&archive.place));
-        problems.push(Problem::new(Severity::Warning, summary, detail, command));
-    }
+    let stopped = archives::advise(&places.archives(now_ms), options);
+    let mut problems =
+        Vec::from_iter(stopped.into_iter().map(|advice| Problem::from_advice(Severity::Warning, advice)));
     for (place, _) in places.places.iter().filter(|(_, record)| record.pruning_failed) {
         let summary = format!("Old backups in {} could not be deleted.", place.escape_debug());
         let detail = "The place will fill up. Read the log of its backup schedule. To list its backups:";
