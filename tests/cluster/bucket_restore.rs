@@ -152,3 +152,15 @@ async fn nothing_is_written_if_a_key_exceeds_a_limit_of_the_target() {
     cli(&target, "set large smaller --bucket db1");
     assert_eq!(cli_json(&target, &format!("{restore} --bucket db1 --skip-existing"))["keys"], 30);
 }
+
+#[tokio::test]
+async fn a_database_in_use_gets_the_notifications_of_the_backup() {
+    let source = Nodes::start_single_transactional().await;
+    source.connect(1).await.expect("CONFIG SET notify-keyspace-events Ex", "OK").await;
+    cli(&source, "backup monday");
+    let target = Nodes::start_single_transactional().await;
+    let mut redis = target.connect(1).await;
+    redis.expect("SET a 1", "OK").await;
+    cli(&target, &format!("restore {}", source.cluster.path("monday").display()));
+    redis.expect("CONFIG GET notify-keyspace-events", "[notify-keyspace-events, xE]").await;
+}

@@ -11,7 +11,7 @@ mod settings;
 mod values;
 
 pub use catalog::{BucketMap, Buckets, TYPES, type_of};
-pub use databases::{EvictionOrder, MemoryPolicy, SizeLimit};
+pub use databases::{EventClasses, EvictionOrder, MemoryPolicy, SizeLimit};
 pub use property::{BadProperty, Property, PropertyChanges};
 pub use quorum_size::{BadQuorumSize, QuorumSize};
 pub use settings::{BadSettings, BucketKind, BucketSettings, PROPERTIES};

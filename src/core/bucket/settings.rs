@@ -104,7 +104,7 @@ properties! {
     /// group with its first write. To raise it, the added databases must be empty and all nodes must be up.
     /// A new cluster has 10000, or 0 if the databases inherit collections or locality from the bucket default.
     databases_on_demand: DatabaseCount = 0, since: 9, is_inherited: false, is_in_http: false, is_for_databases: true;
-    /// The notify-keyspace-events that a database starts with.
+    /// The notify-keyspace-events of all transactional databases, which a new one starts with.
     initial_keyspace_events: Option<EventClasses> = None,
         since: 9, is_inherited: false, is_in_http: false, is_for_databases: true;
     /// Like max_bytes, for all transactional Redis databases together, except those that have their own max_bytes.

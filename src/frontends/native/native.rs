@@ -315,8 +315,11 @@ impl Session {
                 ToClient::Shown { id, result: node.show(caller, what).await.map(Box::new) }
             }),
             ToNode::Tree { id, timeout_ms, request } => {
-                self.answer_later(async move |Session { caller, gateway, .. }| {
-                    let result = NodeHandle::ask_tree(caller, gateway, request, millis(timeout_ms)).await;
+                self.answer_later(async move |Session { node, caller, gateway, .. }| {
+                    let mut result = NodeHandle::ask_tree(caller, gateway, request.clone(), millis(timeout_ms)).await;
+                    if result.is_ok() {
+                        result = kv_redis::follow_bucket_change(node, &request).await.and(result);
+                    }
                     ToClient::Tree { id, result: result.map(Box::new) }
                 })
             }

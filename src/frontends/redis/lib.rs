@@ -41,7 +41,7 @@ mod session;
 mod store;
 mod table;
 
-pub use commands::config::{set_all_notifications, set_notifications};
+pub use commands::config::{follow_bucket_change, set_all_notifications, set_notifications};
 pub use commands::server::REDIS_VERSION;
 pub use execution::check_operation;
 pub use execution::ordinary::interpreter::interpret;

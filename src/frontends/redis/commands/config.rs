@@ -6,12 +6,14 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 use kv_core::bucket::PropertyChanges;
 use kv_core::glob::Pattern;
+use kv_core::key::DEFAULT_BUCKET;
 use kv_core::request::{Failure, Kind, Options};
 use kv_node::NodeHandle;
 use kv_node::stats::workload::ENTRIES_MAX;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::{EventFilter, Language, LeaderRequest};
 use kv_transactions::{Submission, Transactions};
+use kv_wire::tree::{TreeFailure, TreeRequest};
 
 use super::parameter::{Change, Parameter, invalid, parse_between};
 use super::task::{Scope, Task};
@@ -200,6 +202,17 @@ pub async fn set_all_notifications(node: &NodeHandle, filter: EventFilter) -> Re
         })?;
     }
     Ok(())
+}
+
+/// Passes `initial_keyspace_events` on to the databases that are in use, if `request` has just set that property.
+pub async fn follow_bucket_change(node: &NodeHandle, request: &TreeRequest) -> Result<(), TreeFailure> {
+    let TreeRequest::SetBucket { bucket, properties } = request else { return Ok(()) };
+    let events = properties.iter().rfind(|(name, _)| bucket == DEFAULT_BUCKET && name == "initial_keyspace_events");
+    let Some((_, letters)) = events else { return Ok(()) };
+    let letters = if letters == "none" { "" } else { letters };
+    let Some(filter) = EventFilter::parse(letters.as_bytes()) else { return Ok(()) };
+    let result = set_all_notifications(node, filter).await;
+    result.map_err(|failure| TreeFailure::OutcomeUnknown { reason: failure.to_string() })
 }
 
 /// Sets `notify-keyspace-events` of a transactional database without a client.

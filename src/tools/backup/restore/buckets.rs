@@ -15,7 +15,7 @@ use kv_admin::tree::{BATCH, child};
 use kv_cli_runtime::{CliError, CliFuture, Interrupt, note};
 use kv_client::{Backup, Client};
 use kv_coordination::registry::{BUCKETS, BucketRecord, CLUSTER, ClusterRecord};
-use kv_core::bucket::{BucketMap, BucketSettings, Buckets, Conflict, PROPERTIES, Property, QuorumSize};
+use kv_core::bucket::{BucketMap, BucketSettings, Buckets, Conflict, EventClasses, PROPERTIES, Property, QuorumSize};
 use kv_core::database::DatabaseZero;
 use kv_core::id::Epoch;
 use kv_core::key::DEFAULT_BUCKET;
@@ -54,6 +54,8 @@ pub struct Plan {
     kept: Vec<String>,
     /// Describes each property that will differ from the backup's.
     adjustments: Vec<String>,
+    /// The `notify-keyspace-events` that an interrupted restore may have stored, but not given to every database.
+    repeated_events: Option<EventClasses>,
 }
 
 impl CurrentBuckets {
@@ -244,15 +246,29 @@ impl CurrentBuckets {
             }
             let mut fitted = fit(wanted, &current, self.replication, contents(name));
             fitted.leader_zone.take_if(|zone| !self.zones.contains(zone));
-            fitted.importer = current.importer;
+            fitted.importer.clone_from(&current.importer);
             fitted.databases_on_demand = current.databases_on_demand;
             fitted.database_zero = current.database_zero;
             fitted.resp_strict &= current.resp_strict;
             // The databases that the restore creates must publish the events that the cluster's subscribers expect.
-            fitted.initial_keyspace_events = current.initial_keyspace_events.or(fitted.initial_keyspace_events);
+            if policy != Policy::Overwrite || fitted.initial_keyspace_events.is_none() {
+                let own = current.initial_keyspace_events.clone();
+                fitted.initial_keyspace_events = own.or(fitted.initial_keyspace_events);
+            }
+            if policy != Policy::Keep && name == DEFAULT_BUCKET {
+                let is_stored = |events: &EventClasses| current.initial_keyspace_events.as_ref() == Some(events);
+                plan.repeated_events = wanted.initial_keyspace_events.clone().filter(is_stored);
+            }
             let is_current = self.settings.get(name) == Some(&fitted);
             if is_later {
-                plan.kept.extend((!is_current).then(|| name.clone()));
+                let filled =
+                    if policy == Policy::Fill { with_redis_settings(&current, wanted) } else { current.clone() };
+                if !is_current && (filled == current || filled != fitted) {
+                    plan.kept.push(name.clone());
+                }
+                if filled != current {
+                    plan.changes.push((name.clone(), filled));
+                }
                 continue;
             }
             for (property, wanted, value) in wanted.differences(&fitted) {
@@ -340,12 +356,30 @@ impl Plan {
             latest = epoch;
             report.restored.buckets.push(name.clone());
         }
+        if let Some(EventClasses(letters)) = self.repeated_events {
+            client.set_bucket(DEFAULT_BUCKET, [("initial_keyspace_events", letters)]).await?;
+        }
         if latest == BOOTSTRAP {
             Ok(())
         } else {
             propagation::wait_for(client, latest, needs_all_nodes, interrupt).await
         }
     }
+}
+
+/// Adds the Redis settings that a new cluster has not set. They share the bucket `default` with unrelated properties,
+/// whose change must not keep them from being restored.
+fn with_redis_settings(current: &BucketSettings, wanted: &BucketSettings) -> BucketSettings {
+    let mut filled = current.clone();
+    if current.initial_keyspace_events.is_none() {
+        filled.initial_keyspace_events.clone_from(&wanted.initial_keyspace_events);
+    }
+    // One cluster's policy with the other's limit could evict keys that neither would.
+    if current.maxmemory.is_none() && current.maxmemory_policy == Default::default() {
+        filled.maxmemory = wanted.maxmemory;
+        filled.maxmemory_policy = wanted.maxmemory_policy;
+    }
+    filled
 }
 
 /// The properties closest to `wanted` that are valid and safe for a bucket that now has `current`.
@@ -422,5 +456,26 @@ mod tests {
         assert_eq!(planned(Policy::Fill), ("new default".into(), "later".into()));
         assert_eq!(planned(Policy::Keep), ("new".into(), "default later".into()));
         assert_eq!(planned(Policy::Overwrite), ("later new default".into(), "".into()));
+    }
+
+    #[test]
+    fn a_new_cluster_gets_the_redis_settings_that_it_has_not_set() {
+        let events = |letters: &str| Some(EventClasses(letters.into()));
+        let stored = BucketSettings { initial_keyspace_events: events("xE"), maxmemory: Some(9), ..lww(None) };
+        let planned = |own: &BucketSettings, policy| {
+            let epochs = [(DEFAULT_BUCKET.into(), Epoch { generation: 0, counter: 2 })].into();
+            let settings = [(DEFAULT_BUCKET.into(), own.clone())].into();
+            let current = CurrentBuckets { replication: 3, settings, epochs, zones: vec![] };
+            let plan =
+                current.plan_for(&[(DEFAULT_BUCKET.into(), stored.clone())].into(), policy, &|_| Contents::Nothing);
+            (current.after(&plan).remove(DEFAULT_BUCKET).unwrap(), plan.repeated_events)
+        };
+        let own = BucketSettings { maxmemory: Some(5), ..BucketSettings::default() };
+        assert_eq!(planned(&own, Policy::Fill).0, BucketSettings { initial_keyspace_events: events("xE"), ..own });
+        let own = BucketSettings { initial_keyspace_events: events("K"), ..BucketSettings::default() };
+        assert_eq!(planned(&own, Policy::Keep).0, own);
+        assert_eq!(planned(&own, Policy::Overwrite).0, stored);
+        assert_eq!(planned(&own, Policy::Fill).0, BucketSettings { maxmemory: Some(9), ..own });
+        assert_eq!(planned(&stored, Policy::Fill).1, events("xE"));
     }
 }
