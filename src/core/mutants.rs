@@ -328,6 +328,9 @@ pub enum Mutant {
     /// A node takes a database for empty because its own ring lacks it, although another node may have created it.
     #[cfg(feature = "mutants")]
     TrustUnusedDatabase,
+    /// A drop removes groups that still serve the nodes with an older ring.
+    #[cfg(feature = "mutants")]
+    DropWithoutSeal,
     /// A database that is ordinary only by default uses sloppy quorums.
     #[cfg(feature = "mutants")]
     SloppyByDefault,

@@ -33,7 +33,7 @@ use crate::state::{
 
 /// No group in a ring has this ID.
 pub const PLACEHOLDER_ID: u64 = u64::MAX;
-const NO_ANSWER: &str = "the coordination service did not answer in time; it needs a majority of its voters, with \
+pub(crate) const NO_ANSWER: &str = "the coordination service did not answer in time; it needs a majority of its voters, with \
                          free disk space";
 const POLL: Duration = Duration::from_millis(2);
 /// A write waits this many request timeouts for the databases that its node creates before its own.

@@ -4,11 +4,12 @@
 //! - **Creating.** Once every member has acknowledged the phase, no ordinary write to the bucket can start. If none is
 //!   in flight and no store has a key, the group becomes active.
 //! - **Closing.** Each group's own log decides whether it is empty, and it then refuses all requests. Unless all groups
-//!   of the bucket are, a later epoch reopens them.
+//!   of the bucket are, a later epoch reopens them. For a drop, they close with their keys.
 //! - **Recovering.** See `recovery`. A node that has given up its vote drives this too, because no other knows of it.
 //!
 //! The driver also records that the shards which a rebalance moves have their new voters.
 
+mod dropping;
 mod recovery;
 
 use std::collections::BTreeSet;
@@ -21,6 +22,7 @@ use futures_util::future::join_all;
 use kv_coordination::registry;
 use kv_core::group::Phase;
 use kv_core::id::{Epoch, NodeId, StoreId};
+use kv_core::mutant;
 use kv_core::request::Failure;
 use kv_core::shard::{Resharding, ShardSpec};
 use kv_node::groups::Services;
@@ -130,6 +132,13 @@ async fn create(groups: &[Arc<Group>], mut specs: Vec<ShardSpec>) -> Option<Vec<
 
 /// Whether all groups have closed.
 async fn close(groups: &[Arc<Group>], epoch: Epoch) -> Option<bool> {
+    let host = &groups[0].host;
+    let session = host.node().gateway.shared_session().load_full()?;
+    if registry::is_dropping(&**session, &host.bucket_name(), epoch).await.ok()? {
+        let step = NativeStep::Seal(epoch);
+        let seals = join_all(groups.iter().map(|group| group.run_step(&step, None)));
+        return Some(mutant!(DropWithoutSeal) || seals.await.iter().all(|reply| *reply == Ok(true)));
+    }
     let step = NativeStep::Close(epoch);
     if let [only] = groups {
         // A leader of release 0.1.4 does not reopen, so an unknown outcome decides nothing.

@@ -60,6 +60,9 @@ pub enum ClientRequest {
     Reshard(ReshardRequest),
     /// Answered by `Reshardings`.
     Reshardings,
+    /// Answered by `BucketDropped`. Removes a transactional bucket, or the properties of an ordinary one that has no
+    /// keys. Safe to retry. Since version 10.
+    DropBucket { bucket: String, only_checks: bool },
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -110,6 +113,7 @@ pub enum ClientResponse {
     History(Box<HistoryResponse>),
     ReshardPlan(Box<ReshardPlan>),
     Reshardings(Vec<ReshardReport>),
+    BucketDropped,
 }
 
 impl ClientRequest {
@@ -131,6 +135,7 @@ impl ClientRequest {
             | ClientRequest::Reshardings
             | ClientRequest::Losses => 0,
             ClientRequest::Indexes(_) | ClientRequest::ChangeIndex(..) => self.encode().0.len(),
+            ClientRequest::DropBucket { bucket, .. } => bucket.len(),
             ClientRequest::Reshard(request) => request.bucket.len(),
             ClientRequest::AcceptLoss(losses) => size_of_val(&losses.shards[..]),
             ClientRequest::Restore(page) => crate::peer::weight_of(&page.objects),
@@ -149,7 +154,7 @@ impl ClientResponse {
             ClientResponse::Capabilities(node) => node.commands.iter().map(String::len).sum(),
             ClientResponse::Workload(reports) => reports.nodes.iter().map(WorkloadReport::weight).sum(),
             ClientResponse::Backup(BackupAnswer::Page(page)) => page.weight(),
-            ClientResponse::Backup(_) | ClientResponse::IndexChanged => 0,
+            ClientResponse::Backup(_) | ClientResponse::IndexChanged | ClientResponse::BucketDropped => 0,
             ClientResponse::History(response) => response.weight(),
             ClientResponse::ReshardPlan(plan) => size_of_val(&plan.disks[..]),
             ClientResponse::Reshardings(reports) => size_of_val(&reports[..]),

@@ -8,6 +8,7 @@ mod backed_up;
 mod backup_faults;
 mod backup_series;
 mod bad_input;
+mod bucket_drop;
 mod bucket_restore;
 mod certificates;
 mod clients;

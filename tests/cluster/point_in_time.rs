@@ -391,6 +391,30 @@ async fn the_archive_continues_across_a_resharding() {
 }
 
 #[tokio::test]
+async fn a_dropped_bucket_returns_with_its_last_write() {
+    let nodes = Nodes::start_single_transactional().await;
+    cli(&nodes, "bucket set db1 transactions=true");
+    let _archiver = Archiver::start(&nodes, "").await;
+    let mut redis = nodes.connect_to(1, 1).await;
+    redis.expect("SET last 1", "OK").await;
+    let (_, _, notes) = outcome(&nodes, "bucket drop db1 --yes");
+    let (_, options) = notes.trim().split_once("restore with ").expect(&notes);
+    redis.expect("DBSIZE", "0").await;
+    cli(&nodes, &format!("restore shop {options}"));
+    redis.expect("GET last", "1").await;
+}
+
+#[tokio::test]
+async fn an_archiver_exits_once_its_node_denies_it() {
+    let nodes = Nodes::start_single_transactional().await;
+    let mut archiver = Archiver::start(&nodes, "").await;
+    nodes.connect(1).await.expect("CONFIG SET requirepass a-long-secret", "OK").await;
+    let status = until("the archiver exits", async || archiver.process.0.try_wait().unwrap()).await;
+    assert_eq!(status.code(), Some(6));
+    assert_contains(&archiver.log(), &["KV_SECRET"]);
+}
+
+#[tokio::test]
 async fn a_flush_is_undone_without_its_neighbours_and_only_if_it_is_the_last() {
     let nodes = Nodes::start_single_transactional().await;
     cli(&nodes, "bucket set db1 transactions=true");

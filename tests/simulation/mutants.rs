@@ -68,7 +68,7 @@ const LASTING: &[Mutant] = &[
 const CLUSTER_CLIENTS: &[Mutant] =
     &[Mutant::ScanCurrentSlots, Mutant::RedirectToFormerPrimary, Mutant::EvictFromLargestShard];
 
-const DATABASES: &[Mutant] = &[Mutant::TrustUnusedDatabase, Mutant::LimitEachDatabase];
+const DATABASES: &[Mutant] = &[Mutant::TrustUnusedDatabase, Mutant::LimitEachDatabase, Mutant::DropWithoutSeal];
 
 const MOVES: &[Mutant] = &[Mutant::MoveUnlockedSource, Mutant::CancelWithoutReceipt, Mutant::FlushLockedSource];
 
@@ -214,6 +214,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::DropMovedVector, &[0]),
     (Mutant::CommitAfterPanic, &[0]),
     (Mutant::TrustUnusedDatabase, &[3]),
+    (Mutant::DropWithoutSeal, &[0]),
     (Mutant::LimitEachDatabase, &[0]),
     (Mutant::MoveUnlockedSource, &[0]),
     (Mutant::CancelWithoutReceipt, &[0]),

@@ -60,7 +60,7 @@ fn check_change(
 }
 
 /// `None` unless all groups are active.
-fn closing(mut groups: Vec<ShardSpec>) -> Option<Vec<ShardSpec>> {
+pub(super) fn closing(mut groups: Vec<ShardSpec>) -> Option<Vec<ShardSpec>> {
     for spec in &mut groups {
         if spec.group.phase != Phase::Active {
             return None;

@@ -33,7 +33,7 @@ impl RingRecord {
         places.any(|place| place.named().any(|named| *named == store))
     }
 
-    /// The IDs of the latest groups that were closed while empty or replaced by others, oldest first.
+    /// The IDs of the latest groups that were closed while empty, dropped or replaced by others, oldest first.
     #[doc(hidden)]
     pub fn closed_groups(&self) -> Vec<u64> {
         self.checked_field(CLOSED_GROUPS)
@@ -101,8 +101,8 @@ impl RingRecord {
     }
 }
 
-/// Replaces a bucket's groups, unless they differ from `expected`. If `next` is empty, the bucket gets the new number
-/// of shards that it has asked for, or else becomes ordinary.
+/// Replaces a bucket's groups, unless they differ from `expected`. If `next` is empty, the bucket is dropped or gets
+/// the new number of shards, if it has asked for that, or else becomes ordinary.
 #[boxed]
 pub async fn replace_groups(
     session: &dyn Session,
@@ -125,6 +125,15 @@ pub async fn replace_groups(
         let mut next = next.to_vec();
         if next.is_empty() && expected.iter().all(is_closing) {
             ring.value.add_closed_groups(expected);
+            if record.value.is_dropped_in(expected[0].group.since) {
+                ring.value.epoch.counter += 1;
+                let deletion = ring.value.remove_bucket(bucket, &record)?;
+                let changes = vec![access::set(ring_path.clone(), &ring.value, &ring.stat)?, deletion];
+                if access::write(session, changes).await? == WriteOutcome::Applied {
+                    return Ok(());
+                }
+                continue;
+            }
             if usize::from(before.shards) != expected.len() {
                 next = ring.value.new_groups(bucket, &before, Phase::Active);
             }

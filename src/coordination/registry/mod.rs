@@ -59,6 +59,7 @@ pub mod change;
 pub mod compat;
 mod cordons;
 mod differences;
+mod dropping;
 mod error;
 mod founding;
 mod groups;
@@ -93,6 +94,8 @@ pub use buckets::{latest_epoch, store_ordinary_choices, update_bucket};
 pub use compat::{BucketChanges, all_properties, buckets, differences, found, properties, set_bucket};
 pub use cordons::Cordons;
 pub use differences::differences_with;
+#[doc(hidden)]
+pub use dropping::{begin_drop, is_dropping};
 pub use error::{Error, Verdict};
 pub use founding::{Founding, check_partitions, found_with, recovered, refound};
 pub use groups::replace_groups;

@@ -92,6 +92,9 @@ pub trait Groups: Any + Send + Sync {
     /// The groups that this node leads.
     fn own_reports(&self) -> Vec<GroupReport>;
 
+    /// See [`kv_wire::client::ClientRequest::DropBucket`].
+    fn drop_bucket(self: Arc<Self>, bucket: String, only_checks: bool) -> Pending<()>;
+
     /// Fails unless every member responds, supports transactional buckets and has no key of this ordinary bucket.
     fn check_empty(&self, bucket: Bytes) -> Pending<()>;
 

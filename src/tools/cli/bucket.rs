@@ -1,4 +1,4 @@
-//! `kv-cli bucket`: shows and changes bucket properties.
+//! `kv-cli bucket`: shows and changes bucket properties, and drops buckets.
 
 use clap::{Args, Subcommand};
 use kv_admin::Tree;
@@ -13,6 +13,7 @@ use kv_core::shard::SHARDS_MAX;
 use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 use serde_json::json;
 
+use crate::bucket_drop::DropBucket;
 use crate::connection::ConnectOptions;
 use crate::databases::{self, note_if_mistaken};
 use crate::options::name;
@@ -27,6 +28,7 @@ pub enum Bucket {
     Get(Get),
     Set(Set),
     Shards(Shards),
+    Drop(DropBucket),
 }
 
 impl Bucket {
@@ -36,6 +38,7 @@ impl Bucket {
             Bucket::Get(get) => get.run(connection, output).await,
             Bucket::Set(set) => set.run(connection, output).await,
             Bucket::Shards(shards) => shards.run(connection, output).await,
+            Bucket::Drop(drop) => drop.run(connection, output).await,
         }
     }
 }

@@ -90,7 +90,7 @@ pub enum Command {
     /// Show cluster health and change membership
     #[command(subcommand)]
     Cluster(cluster::Cluster),
-    /// Show and change bucket properties
+    /// Show and change bucket properties, or drop a bucket
     #[command(subcommand)]
     Bucket(bucket::Bucket),
     /// Inspect and edit the coordination service's znodes

@@ -10,6 +10,7 @@ mod anti_entropy;
 mod backup;
 mod backups;
 mod bucket;
+mod bucket_drop;
 mod certs;
 mod cluster;
 mod command;

@@ -181,6 +181,10 @@ impl Groups for Transactions {
         self.all().iter().filter_map(|group| Some(group.leading()?.report)).collect()
     }
 
+    fn drop_bucket(self: Arc<Self>, bucket: String, only_checks: bool) -> Pending<()> {
+        Box::pin(async move { self.run_drop(&bucket, only_checks).await })
+    }
+
     fn check_empty(&self, bucket: Bytes) -> Pending<()> {
         Box::pin(lifecycle::check_empty(self.services.clone(), bucket))
     }

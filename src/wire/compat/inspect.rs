@@ -53,6 +53,7 @@ impl ClientRequest {
             | ClientRequest::History(_)
             | ClientRequest::Reshard(_)
             | ClientRequest::Reshardings
+            | ClientRequest::DropBucket { .. }
             | ClientRequest::AcceptLoss(_) => None,
             ClientRequest::Restore(page) => {
                 Some(BackupRequest::Read { snapshot, after: Some(frame::to_bytes(page)), strays: false })
@@ -94,6 +95,7 @@ impl ClientResponse {
             | ClientResponse::IndexReports(_)
             | ClientResponse::Indexes(_)
             | ClientResponse::IndexChanged
+            | ClientResponse::BucketDropped
             | ClientResponse::History(_)
             | ClientResponse::ReshardPlan(_)
             | ClientResponse::Reshardings(_)

@@ -270,7 +270,7 @@ pub fn native(key: &Key) -> Vec<(Takes, ToNode)> {
     ]
 }
 
-pub fn extensions(bucket: &'static str) -> [(Takes, ClientRequest); 19] {
+pub fn extensions(bucket: &'static str) -> [(Takes, ClientRequest); 20] {
     [
         (LOGIN, ClientRequest::Capabilities),
         (LOGIN, ClientRequest::Impaired),
@@ -278,6 +278,7 @@ pub fn extensions(bucket: &'static str) -> [(Takes, ClientRequest); 19] {
         (WATCH, ClientRequest::Shards),
         (WATCH, ClientRequest::Reshardings),
         (ADMIN, ClientRequest::Reshard(ReshardRequest { bucket: "none".into(), command: ReshardCommand::Cancel })),
+        (ADMIN, ClientRequest::DropBucket { bucket: "none".into(), only_checks: true }),
         (PROGRESS, ClientRequest::ShardPlan),
         (WATCH, ClientRequest::Problems),
         (LOGIN, ClientRequest::AvoidedNodes),

@@ -228,6 +228,17 @@ async fn a_resharding_is_no_loss_but_a_return_to_the_former_shards_is() {
 }
 
 #[tokio::test]
+async fn a_database_that_is_removed_on_purpose_is_no_loss() {
+    let mut server = Server::new();
+    let mut redis = server.start(OPTIONS).await;
+    redis.expect("SELECT 1; SET a 1; SELECT 2; SET a 2; SAVE; FLUSHDB; SELECT 1", "OK").await;
+    server.admin("bucket drop db1 --yes").unwrap();
+    server.admin("bucket set db2 transactions=false").unwrap();
+    redis.expect("SET b 1; SAVE; KEYS *", "[b]").await;
+    assert!(!server.path("dump.rdb.before-loss").exists());
+}
+
+#[tokio::test]
 async fn a_dump_outlives_a_loss_of_its_functions() {
     let mut server = Server::new();
     let library = "#!lua name=library\nredis.register_function('f', function() return 1 end)";

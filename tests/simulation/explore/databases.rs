@@ -1,15 +1,17 @@
 //! Clients of databases that are created on demand and share `maxmemory`, as those of `kv-server redis` do. In
 //! every other run they have the layout of a new cluster, where database 0 is `db0` and `default` is ordinary.
 //!
-//! During the faults, no node may take a database for unused after a write to it was acknowledged. Afterwards, a write
-//! to one database must evict the oldest keys of the others.
+//! During the faults, no node may take a database for unused after a write to it was acknowledged, or have its keys
+//! after a drop was. Afterwards, a write to one database must evict the oldest keys of the others.
 
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{join_all, try_join, try_join_all};
+use kv::client::Client;
 use kv::core::id::NodeId;
 use kv_core::bucket::{BucketSettings, MemoryPolicy};
 use kv_test_support::resp::{Redis, leaves};
+use kv_wire::client::ClientRequest;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::durability::KEY_PREFIX;
@@ -21,7 +23,9 @@ const FIRST: u32 = 16;
 const COUNT: u32 = 8;
 /// Those of [`moves`](super::moves). `FIRST + COUNT` is for the write that causes the eviction.
 pub const FOR_MOVES: [u32; 3] = [0, FIRST + COUNT + 1, FIRST + COUNT + 2];
-pub const ALL: u32 = FIRST + COUNT + 3;
+/// The first of `COUNT` that are dropped.
+const DROPPED: u32 = FIRST + COUNT + 3;
+pub const ALL: u32 = DROPPED + COUNT;
 /// The old keys that fit beside that write.
 const FITTING_KEYS: u32 = 54;
 
@@ -62,13 +66,17 @@ pub async fn send_until_answered(nodes: &[NodeId], database: u32, lines: &str) -
     Err(format!("{lines} fails in database {database}"))
 }
 
-pub async fn run(nodes: u32, duration: Duration) -> Result<(), String> {
+pub async fn run(client: Client, nodes: u32, duration: Duration) -> Result<(), String> {
     let end = Instant::now() + duration;
     let use_database = async |index: u32| {
         sleep(duration * index / COUNT).await;
         create_and_read(nodes, FIRST + index, end).await
     };
-    try_join_all((0..COUNT).map(use_database)).await.map(drop)
+    let drop_database = async |index: u32| {
+        sleep(duration * index / COUNT).await;
+        drop_and_read(&client, nodes, DROPPED + index, end).await
+    };
+    try_join(try_join_all((0..COUNT).map(use_database)), try_join_all((0..COUNT).map(drop_database))).await.map(drop)
 }
 
 async fn create_and_read(nodes: u32, database: u32, end: Instant) -> Result<(), String> {
@@ -84,6 +92,27 @@ async fn create_and_read(nodes: u32, database: u32, end: Instant) -> Result<(), 
     for (node, reply) in join_all((1..=nodes).map(read)).await {
         if reply.is_some_and(|reply| reply != "1") {
             return Err(format!("node {node} lacks the acknowledged first write of database {database}"));
+        }
+    }
+    Ok(())
+}
+
+async fn drop_and_read(client: &Client, nodes: u32, database: u32, end: Instant) -> Result<(), String> {
+    // A write with an unknown outcome could take effect after the drop.
+    if send(NodeId(database % nodes + 1), database, "SET #0 1").await.is_none() {
+        return Ok(());
+    }
+    let request = ClientRequest::DropBucket { bucket: format!("db{database}"), only_checks: false };
+    while client.request(None, request.clone()).await.is_err() {
+        if Instant::now() > end {
+            return Ok(());
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+    let read = async |node| (node, send(NodeId(node), database, "EXISTS #0").await);
+    for (node, reply) in join_all((1..=nodes).map(read)).await {
+        if reply.is_some_and(|reply| reply != "0") {
+            return Err(format!("node {node} has a key of database {database} after its acknowledged drop"));
         }
     }
     Ok(())

@@ -238,7 +238,7 @@ impl Plan {
         self.use_small_cluster(rng);
         let nodes = self.node_count();
         let duration = self.habits.duration;
-        self.script = Some(Rc::new(move |_| Box::pin(databases::run(nodes, duration))));
+        self.script = Some(Rc::new(move |client| Box::pin(databases::run(client, nodes, duration))));
         self
     }
 

@@ -57,6 +57,10 @@ impl Feed {
             loop {
                 join_all(pollers.drain(..).map(Poller::run)).await;
                 deliver(&client, receiver, None);
+                // A database that was dropped has no leader to poll until its next write.
+                if let Ok(next_use) = Transactions::of(client.node()).map(|all| all.until_used(client.bucket.clone())) {
+                    next_use.await;
+                }
                 match Poller::for_each_shard(&client, &poll, receiver) {
                     Ok(of_new_shards) => pollers = of_new_shards,
                     Err(_) => sleep(HEARTBEAT).await,

@@ -36,9 +36,10 @@ impl Policy {
             | ClientRequest::Problems
             | ClientRequest::BrokenLinks
             | ClientRequest::IndexReports => Policy { need: WATCH, needs_permit: false, size: Ok(()) },
-            ClientRequest::AcceptLoss(_) | ClientRequest::ChangeIndex(..) | ClientRequest::Reshard(_) => {
-                Policy { need: ADMIN, needs_permit: true, size: Ok(()) }
-            }
+            ClientRequest::AcceptLoss(_)
+            | ClientRequest::DropBucket { .. }
+            | ClientRequest::ChangeIndex(..)
+            | ClientRequest::Reshard(_) => Policy { need: ADMIN, needs_permit: true, size: Ok(()) },
             ClientRequest::ShardPlan | ClientRequest::Losses => {
                 Policy { need: Need::Progress, needs_permit: true, size: Ok(()) }
             }
@@ -113,6 +114,14 @@ impl NodeHandle {
                     let plan = self.redis.groups.get()?.reshard(request).await?;
                     action.inspect(|action| caller.began(action));
                     Ok(ClientResponse::ReshardPlan(plan.into()))
+                }
+                ClientRequest::DropBucket { bucket, only_checks } => {
+                    let action = format!("bucket drop {bucket:?}");
+                    let result = self.redis.groups.get()?.drop_bucket(bucket, only_checks).await;
+                    if !only_checks {
+                        caller.changed(&action, &result);
+                    }
+                    result.map(|()| ClientResponse::BucketDropped)
                 }
                 ClientRequest::Reshardings => Ok(ClientResponse::Reshardings(self.reshard_reports().await)),
                 ClientRequest::Problems => Ok(ClientResponse::Problems(self.problems().await)),

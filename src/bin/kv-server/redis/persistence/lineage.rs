@@ -3,7 +3,9 @@
 //! That follows a salvage, an accepted loss, or the return of the data directory to an older copy. The dump is then the
 //! best copy of those writes, and the next save must not replace it.
 
+use kv_core::group::Phase;
 use kv_core::id::Epoch;
+use kv_core::request::Failure;
 use kv_core::shard::Shard;
 use kv_node::NodeHandle;
 use kv_transactions::{Group, Transactions};
@@ -37,11 +39,12 @@ struct Layout {
 }
 
 impl GroupState {
-    /// Whether a resharding has copied this group's keys to `current`, which have lost nothing since.
-    fn is_resharded_to(&self, current: &[GroupState]) -> bool {
+    /// Whether this group, which the ring lacks, was removed on purpose, and its successors have lost nothing since.
+    fn is_retired(&self, current: &[GroupState], closed: &[u64]) -> bool {
         let former = self.layout;
         let shards = Vec::from_iter(current.iter().filter(|group| group.layout.database == former.database));
-        shards.len() > former.shards
+        // A resharding lists the former shards as closed only some time after its swap.
+        (closed.contains(&self.id) || shards.len() > former.shards)
             && shards.iter().all(|group| group.layout.since > former.since && group.generation == 0)
     }
 }
@@ -56,17 +59,20 @@ impl Lineage {
         self.groups.is_empty()
     }
 
-    pub fn has_lost_writes(&self, node: &NodeHandle) -> bool {
+    pub async fn has_lost_writes(&self, node: &NodeHandle) -> Result<bool, Failure> {
         let mut current = read_groups(node, |group| Some(group.initial_version().unwrap_or(u64::MAX)));
         current.sort_unstable_by_key(|group| group.id);
-        self.groups.iter().any(|saved| {
-            let Ok(index) = current.binary_search_by_key(&saved.id, |group| group.id) else {
-                return !saved.is_resharded_to(&current);
-            };
+        let find = |saved: &GroupState| current.binary_search_by_key(&saved.id, |group| group.id);
+        let mut closed = vec![];
+        if self.groups.iter().any(|saved| find(saved).is_err()) {
+            closed = Transactions::of(node)?.closed_groups().await?;
+        }
+        Ok(self.groups.iter().any(|saved| {
+            let Ok(index) = find(saved) else { return !saved.is_retired(&current, &closed) };
             let is_older = !self.is_of_this_run && current[index].version < saved.version;
             // A recovery that may lose writes starts a new generation.
             is_older || current[index].generation != saved.generation
-        })
+        }))
     }
 }
 
@@ -75,7 +81,8 @@ fn read_groups(node: &NodeHandle, version_of: impl Fn(&Group) -> Option<u64>) ->
     let mut states = vec![];
     for (bucket, specs) in view.buckets.groups() {
         let Some(database) = view.buckets.database_of(bucket.as_bytes()) else { continue };
-        for (shard, spec) in Shard::all(specs).zip(specs) {
+        // Such a group has no writes yet, and leaves the ring without a trace if its creation fails.
+        for (shard, spec) in Shard::all(specs).zip(specs).filter(|(_, spec)| spec.group.phase != Phase::Creating) {
             let group = Transactions::of(node).and_then(|all| all.group(bucket.as_bytes(), shard));
             let version = group.ok().and_then(|group| version_of(&group)).unwrap_or(0);
             let layout = Layout { database, shards: specs.len(), since: spec.group.since };

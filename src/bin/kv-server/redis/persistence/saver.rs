@@ -214,7 +214,9 @@ impl<'a> Saver<'a> {
     }
 
     async fn keep_files_after_loss(&self) -> Result<()> {
-        if self.settings.refusal.is_some() || !lock(&self.lineage).has_lost_writes(&self.node) {
+        let lineage = lock(&self.lineage).clone();
+        let failure = |error| format!("cannot check whether the store has lost writes: {error}");
+        if self.settings.refusal.is_some() || !lineage.has_lost_writes(&self.node).await.map_err(failure)? {
             return Ok(());
         }
         self.keep_files().await
