@@ -48,6 +48,7 @@ fn refusal(name: &str, reason: &str) -> Error {
 #[doc(hidden)]
 impl View {
     pub fn check_drop(&self, name: &str) -> Result<(), Error> {
+        self.ring.check_not_held(name)?;
         let buckets = self.membership().buckets;
         let is_type = name.as_bytes().starts_with(TYPES) && type_of(name.as_bytes()).is_none();
         let reason = if name == DEFAULT_BUCKET || is_type {

@@ -1,5 +1,6 @@
 //! Serves a request to drop a bucket. [`registry::begin_drop`] describes the steps.
 
+use kv_coordination::registry::losses::LossRecord;
 use kv_coordination::registry::{self, View};
 use kv_core::group::Phase;
 use kv_core::request::Failure;
@@ -62,9 +63,13 @@ impl Transactions {
         }
     }
 
-    /// The IDs of the latest groups that were removed on purpose.
+    /// The IDs of the latest groups that were removed on purpose, except those whose removal is recorded as a loss.
     pub async fn closed_groups(&self) -> Result<Vec<u64>, Failure> {
-        Ok(self.current_view().await?.ring.closed_groups())
+        let mut closed = self.current_view().await?.ring.closed_groups();
+        let losses = LossRecord::descriptions(&**self.session().await).await;
+        let losses = losses.map_err(|error| self.unavailable(error.to_string()))?;
+        closed.retain(|id| !losses.contains_key(&format!("{}held-{id}", LossRecord::PATH_PREFIX)));
+        Ok(closed)
     }
 
     async fn current_view(&self) -> Result<View, Failure> {
