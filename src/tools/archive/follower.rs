@@ -42,7 +42,7 @@ pub async fn follow(session: &Session, shard: &ShardName) {
         // After a resharding, the former shard still has its last batches for a moment.
         while writer.step().await.is_ok_and(|has_more| has_more) {}
         session.log(format!(
-            "warning: the archive of {shard} ends at {}, because the bucket's shards have changed",
+            "warning: the archive of {shard} ends at {}, because the bucket was dropped or has other shards",
             format_ms(writer.chain.end_ms.saturating_sub(1))
         ));
         writer.close().await;
@@ -57,7 +57,8 @@ impl<'a> Follower<'a> {
         let created_after_ms = session.created_after_ms.borrow().get(&shard.bucket).copied();
         let is_encrypted = session.root.codec.encrypts();
         match (newest, created_after_ms) {
-            (None, Some(after_ms)) => ChainWriter::from_creation(session, shard, after_ms).await,
+            // An earlier chain is from before the bucket was dropped.
+            (_, Some(after_ms)) => ChainWriter::from_creation(session, shard, after_ms).await,
             (Some(chain), _) if !session.settings.is_full && chain.manifest.is_encrypted == is_encrypted => {
                 ChainWriter::resume(session, chain).await
             }
