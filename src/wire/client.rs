@@ -63,6 +63,8 @@ pub enum ClientRequest {
     /// Answered by `BucketDropped`. Removes a transactional bucket, or the properties of an ordinary one that has no
     /// keys. Safe to retry. Since version 10.
     DropBucket { bucket: String, only_checks: bool },
+    /// Answered by `Clock`. Since version 10.
+    Clock,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -114,6 +116,8 @@ pub enum ClientResponse {
     ReshardPlan(Box<ReshardPlan>),
     Reshardings(Vec<ReshardReport>),
     BucketDropped,
+    /// Unix time in milliseconds.
+    Clock(u64),
 }
 
 impl ClientRequest {
@@ -133,6 +137,7 @@ impl ClientRequest {
             | ClientRequest::IndexReports
             | ClientRequest::History(_)
             | ClientRequest::Reshardings
+            | ClientRequest::Clock
             | ClientRequest::Losses => 0,
             ClientRequest::Indexes(_) | ClientRequest::ChangeIndex(..) => self.encode().0.len(),
             ClientRequest::DropBucket { bucket, .. } => bucket.len(),
@@ -154,7 +159,10 @@ impl ClientResponse {
             ClientResponse::Capabilities(node) => node.commands.iter().map(String::len).sum(),
             ClientResponse::Workload(reports) => reports.nodes.iter().map(WorkloadReport::weight).sum(),
             ClientResponse::Backup(BackupAnswer::Page(page)) => page.weight(),
-            ClientResponse::Backup(_) | ClientResponse::IndexChanged | ClientResponse::BucketDropped => 0,
+            ClientResponse::Backup(_)
+            | ClientResponse::IndexChanged
+            | ClientResponse::BucketDropped
+            | ClientResponse::Clock(_) => 0,
             ClientResponse::History(response) => response.weight(),
             ClientResponse::ReshardPlan(plan) => size_of_val(&plan.disks[..]),
             ClientResponse::Reshardings(reports) => size_of_val(&reports[..]),

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use kv_admin::Tree;
 use kv_admin::buckets::{await_applied, is_empty, next_keys, read};
 use kv_admin::bulk_delete::{Keys, Request, Tally};
 use kv_archive::time::format_ms;
-use kv_cli_runtime::{CliError, Exit, Interrupt, Name, count, note, now_ms};
+use kv_cli_runtime::{CliError, Exit, Interrupt, Name, count, note};
 use kv_client::{Client, ClientError, Failure, QuorumSize};
-use kv_coordination::registry::BackupPlaces;
+use kv_diagnostics::archives::has_stopped;
 use kv_wire::client::ClientRequest;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -20,6 +19,7 @@ use crate::connection::ConnectOptions;
 use crate::databases::note_if_mistaken;
 use crate::options::name;
 use crate::output::Output;
+use crate::status::{archives, cluster_now_ms};
 
 /// The question does not wait for a longer listing.
 const COUNTED_KEYS_MAX: usize = 100_000;
@@ -113,12 +113,12 @@ impl DropBucket {
 
     /// An archiver reads the bucket's log, which the drop deletes, so it must get the last writes first.
     async fn await_archives(&self, client: &Client) {
-        let began_ms = now_ms();
+        let began_ms = cluster_now_ms(client).await;
         let deadline = Instant::now() + ARCHIVE_WAIT;
         let archives = loop {
-            let record = Tree { client, sync: true }.read::<BackupPlaces>(BackupPlaces::PATH).await;
-            let archives = record.ok().flatten().map_or(vec![], |record| record.value.archives(now_ms()));
-            if archives.iter().all(|archive| archive.window.until_ms >= began_ms) || Instant::now() >= deadline {
+            let archives = archives(client).await;
+            let mut running = archives.iter().filter(|archive| !has_stopped(archive));
+            if running.all(|archive| archive.window.until_ms >= began_ms) || Instant::now() >= deadline {
                 break archives;
             }
             sleep(POLL).await;

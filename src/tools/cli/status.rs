@@ -14,6 +14,7 @@ use kv_core::ring::{Member, Ring};
 use kv_diagnostics::archives::{self, has_stopped};
 use kv_diagnostics::redundancy::single_points;
 use kv_diagnostics::zones::{has_zones, pairs};
+use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::report::{Inspect, Inspection, PeerReport, ServiceReport, StatsReport, StatusReport};
 use serde_json::json;
 
@@ -86,7 +87,8 @@ impl Status {
         if let Some(problems) = &mut problems {
             links.correct(problems);
         }
-        let age_s = |last: LastBackup| now_ms().saturating_sub(last.taken_ms) / 1000;
+        let now_ms = cluster_now_ms(&client).await;
+        let age_s = |last: LastBackup| now_ms.saturating_sub(last.taken_ms) / 1000;
         // A node of release 0.1.4 has no such report.
         let shards = if groups.is_empty() { vec![] } else { groups::shard_reports(&client).await.unwrap_or_default() };
         let reshardings =
@@ -202,9 +204,18 @@ async fn last_backup(client: &Client) -> Option<Option<LastBackup>> {
 }
 
 /// Empty if the record cannot be read.
-async fn archives(client: &Client) -> Vec<ArchiveReport> {
+pub async fn archives(client: &Client) -> Vec<ArchiveReport> {
     let record = Tree { client, sync: false }.read::<BackupPlaces>(BackupPlaces::PATH).await;
-    record.ok().flatten().map_or(vec![], |record| record.value.archives(now_ms()))
+    let Ok(Some(record)) = record else { return vec![] };
+    record.value.archives(cluster_now_ms(client).await)
+}
+
+/// By a node's clock, which also dates the archives. This machine's is the fallback for a node of an older release.
+pub async fn cluster_now_ms(client: &Client) -> u64 {
+    match client.request(None, ClientRequest::Clock).await {
+        Ok(ClientResponse::Clock(now_ms)) => now_ms,
+        _ => now_ms(),
+    }
 }
 
 /// The coordination service as the first node that is up sees it.

@@ -53,6 +53,7 @@ impl ClientRequest {
             | ClientRequest::History(_)
             | ClientRequest::Reshard(_)
             | ClientRequest::Reshardings
+            | ClientRequest::Clock
             | ClientRequest::DropBucket { .. }
             | ClientRequest::AcceptLoss(_) => None,
             ClientRequest::Restore(page) => {
@@ -96,6 +97,7 @@ impl ClientResponse {
             | ClientResponse::Indexes(_)
             | ClientResponse::IndexChanged
             | ClientResponse::BucketDropped
+            | ClientResponse::Clock(_)
             | ClientResponse::History(_)
             | ClientResponse::ReshardPlan(_)
             | ClientResponse::Reshardings(_)

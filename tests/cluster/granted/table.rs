@@ -270,9 +270,10 @@ pub fn native(key: &Key) -> Vec<(Takes, ToNode)> {
     ]
 }
 
-pub fn extensions(bucket: &'static str) -> [(Takes, ClientRequest); 20] {
+pub fn extensions(bucket: &'static str) -> [(Takes, ClientRequest); 21] {
     [
         (LOGIN, ClientRequest::Capabilities),
+        (LOGIN, ClientRequest::Clock),
         (LOGIN, ClientRequest::Impaired),
         (LOGIN, ClientRequest::ShardRoutes),
         (WATCH, ClientRequest::Shards),

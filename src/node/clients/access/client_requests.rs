@@ -26,6 +26,7 @@ impl Policy {
     fn of(request: &ClientRequest) -> Policy {
         match request {
             ClientRequest::Capabilities
+            | ClientRequest::Clock
             | ClientRequest::Impaired
             | ClientRequest::AvoidedNodes
             | ClientRequest::ShardRoutes => Policy { need: Need::Login, needs_permit: false, size: Ok(()) },
@@ -77,6 +78,7 @@ impl NodeHandle {
             let _permit = needs_permit.then(|| self.permit()).transpose()?;
             match request {
                 ClientRequest::Capabilities => Ok(ClientResponse::Capabilities(capabilities(self))),
+                ClientRequest::Clock => Ok(ClientResponse::Clock(self.env.wall_ms())),
                 ClientRequest::Impaired => Ok(ClientResponse::Impaired(self.impaired_nodes())),
                 ClientRequest::ShardRoutes => {
                     let view = self.ring.load();

@@ -162,7 +162,7 @@ impl Backup {
         loop {
             let result = async {
                 if *mode != Mode::Full {
-                    interrupt.cancels(self.await_next_backup(job.place)).await?;
+                    interrupt.cancels(self.await_next_backup(job.place, archiver)).await?;
                 }
                 let taken = self.take(job, None, codec, *mode, interrupt, output).await;
                 // A closed pipe must not end the archive.
@@ -188,11 +188,11 @@ impl Backup {
     }
 
     /// The backups of an earlier run, or of another schedule, count too.
-    async fn await_next_backup(&self, place: &Place) -> Result<(), CliError> {
+    async fn await_next_backup(&self, place: &Place, archiver: &Archiver) -> Result<(), CliError> {
         loop {
             let newest_ms = Series::list(place).await?.newest().map(|(_, manifest)| manifest.taken_ms);
             // A backup from the future must not postpone the next one.
-            let age_ms = newest_ms.map_or(u64::MAX, |newest_ms| now_ms().abs_diff(newest_ms));
+            let age_ms = newest_ms.map_or(u64::MAX, |newest_ms| archiver.now_ms().abs_diff(newest_ms));
             if age_ms >= self.every_ms() {
                 return Ok(());
             }
@@ -212,7 +212,7 @@ impl Backup {
             let series = Series::list(job.place).await?;
             let Some((_, oldest)) = series.complete().nth_back(keep as usize - 1) else { return Ok(0) };
             let period_ms = self.every_ms().saturating_mul(keep.into());
-            archiver.prune(oldest.taken_ms.min(now_ms().saturating_sub(period_ms))).await
+            archiver.prune(oldest.taken_ms.min(archiver.now_ms().saturating_sub(period_ms))).await
         };
         match prune.await {
             Ok(0) => {}
