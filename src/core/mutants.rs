@@ -199,6 +199,9 @@ pub enum Mutant {
     /// Each bucket's part of a `FLUSHALL` gets an ID of its own.
     #[cfg(feature = "mutants")]
     SplitFlushAll,
+    /// `restore --replace` writes a key that has changed since the comparison.
+    #[cfg(feature = "mutants")]
+    RewindBlindly,
     /// The children of a sealed shard do not take its last writes, and are checked against an earlier state.
     #[cfg(feature = "mutants")]
     SkipReshardTail,

@@ -81,7 +81,8 @@ const INDEXES: &[Mutant] =
 
 const SHARED_PAGES: &[Mutant] = &[Mutant::KeepChangesOfFailedStep, Mutant::SkipDirectWrite];
 
-const UNDO: &[Mutant] = &[Mutant::LatestByClock, Mutant::AcceptRepeatedTime, Mutant::SplitFlushAll];
+const UNDO: &[Mutant] =
+    &[Mutant::LatestByClock, Mutant::AcceptRepeatedTime, Mutant::SplitFlushAll, Mutant::RewindBlindly];
 const ARCHIVE: &[Mutant] = &[Mutant::HideArchiveGap, Mutant::ArchiveUncommittedBatch];
 
 const RESHARDING: &[Mutant] =
@@ -227,6 +228,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::LatestByClock, &[0]),
     (Mutant::AcceptRepeatedTime, &[0]),
     (Mutant::SplitFlushAll, &[0]),
+    (Mutant::RewindBlindly, &[0]),
     (Mutant::SkipReshardTail, &[1]),
     (Mutant::RetryInChild, &[28]),
     (Mutant::SwapWithoutCheck, &[0]),

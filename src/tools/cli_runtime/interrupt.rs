@@ -49,6 +49,11 @@ impl Interrupt {
         Ok(Interrupt(vec![(signal(SignalKind::interrupt()).map_err(CliError::Runtime)?, Exit::Interrupted)]))
     }
 
+    /// For a caller that is no command.
+    pub fn never() -> Interrupt {
+        Interrupt(vec![])
+    }
+
     /// Waits for the next signal. Cancel-safe.
     pub async fn recv(&mut self) -> Exit {
         poll_fn(|context| self.poll_recv(context)).await

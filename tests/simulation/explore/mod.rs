@@ -29,6 +29,7 @@ mod panics;
 mod plans;
 pub mod recovery;
 pub mod resharding;
+pub mod rewind;
 mod search;
 pub mod shared_pages;
 mod tenants;

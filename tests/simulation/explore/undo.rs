@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use super::archive::Archive;
 use super::databases::send_until_answered;
+use super::rewind;
 use crate::machine::Machine;
 use crate::recorder::Recorder;
 use crate::run::EPOCH;
@@ -44,7 +45,7 @@ const REFUSED: &str = "undo: refusals";
 const ERAS: &str = "undo: later eras";
 
 pub fn labels() -> impl Iterator<Item = String> {
-    [RIGHT, REFUSED, ERAS].into_iter().map(String::from)
+    [RIGHT, REFUSED, ERAS].into_iter().map(String::from).chain(rewind::labels())
 }
 
 /// The keys of each bucket.
@@ -73,7 +74,10 @@ pub async fn run(
     recorder: &Arc<Recorder>,
     seed: u64,
 ) -> Result<(), String> {
-    create_databases(client, nodes).await?;
+    create_databases(client).await?;
+    rewind::run(client, recorder, seed).await.map_err(|error| format!("a rewind has failed: {error}"))?;
+    // This also empties the databases of the other workloads.
+    send_until_answered(nodes, 0, "FLUSHALL").await?;
     let archive = &Archive::new(seed, false, recorder.clone());
     let mut history = History {
         nodes,
@@ -113,7 +117,7 @@ fn bucket(database: u32) -> String {
     format!("db{database}")
 }
 
-async fn create_databases(client: &Client, nodes: &[NodeId]) -> Result<(), String> {
+async fn create_databases(client: &Client) -> Result<(), String> {
     for (database, shards) in DATABASES {
         let properties = vec![("transactions".into(), "true".into()), ("shards".into(), shards.to_string())];
         let request = TreeRequest::SetBucket { bucket: bucket(database), properties };
@@ -124,8 +128,7 @@ async fn create_databases(client: &Client, nodes: &[NodeId]) -> Result<(), Strin
         }
     }
     sleep(SETTLE).await;
-    // This also empties the databases of the other workloads.
-    send_until_answered(nodes, 0, "FLUSHALL").await.map(drop)
+    Ok(())
 }
 
 impl History<'_> {

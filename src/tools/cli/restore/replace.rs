@@ -76,7 +76,8 @@ impl Restore {
         // A new client knows the new bucket properties.
         let client = crate::import::connect(connection).await?;
         let mut evictions = EvictionCheck::start(&client).await;
-        let written = plan.write(&client, self.concurrency, &mut evictions, &mut interrupt).await.map_err(advised)?;
+        plan.growing_buckets().into_iter().for_each(|bucket| evictions.on_write(bucket));
+        let written = plan.write(&client, self.concurrency, &mut interrupt).await.map_err(advised)?;
         // An index covers more than a prefix.
         let has_indexes = |bucket: &str| selection.prefix.is_empty() && selection.has_bucket(bucket.as_bytes());
         let definitions = metadata.iter().flat_map(|it| &it.indexes).filter(|(bucket, _)| has_indexes(bucket));

@@ -2,7 +2,6 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
-use std::time::Instant;
 
 use bytes::Bytes;
 use kv_backup::differential::compare;
@@ -15,6 +14,7 @@ use kv_core::bucket::BucketMap;
 use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::Keys;
 use super::side::{ClusterReader, Side, Source};

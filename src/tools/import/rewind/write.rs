@@ -1,9 +1,9 @@
 //! Performs the writes of a plan, each only if its key is still as the comparison found it.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kv_admin::EvictionCheck;
 use kv_backup::restore::limits::RefusedKeys;
 use kv_backup::restore::size_limit::without_size_limits;
 use kv_backup::retry::with_retries;
@@ -12,6 +12,7 @@ use kv_cli_runtime::{CliError, CliFuture, InFlight, Interrupt, Progress, is_tran
 use kv_client::{AnyValue, Client, ClientError};
 use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
+use kv_core::mutant;
 use kv_core::request::Condition;
 use tokio::task::JoinSet;
 
@@ -49,19 +50,20 @@ struct Finished {
 }
 
 impl Plan {
+    /// Those that get values.
+    pub fn growing_buckets(&self) -> BTreeSet<&Bytes> {
+        self.keys.keys().filter(|(_, action)| *action != Action::Delete).map(|(bucket, _)| bucket).collect()
+    }
+
     pub fn write<'a>(
         &'a mut self,
         client: &'a Client,
         concurrency: u16,
-        evictions: &'a mut EvictionCheck,
         interrupt: &'a mut Interrupt,
     ) -> CliFuture<'a, Written> {
         Box::pin(async move {
-            let mut growing = Vec::from_iter(self.keys.keys().filter(|(_, action)| *action != Action::Delete));
-            growing.dedup_by_key(|(bucket, _)| bucket);
-            growing.iter().for_each(|(bucket, _)| evictions.on_write(bucket));
-            let with_settings = |(bucket, _): &(Bytes, _)| (bucket.clone(), self.buckets.settings(bucket).clone());
-            let growing = Vec::from_iter(growing.into_iter().map(with_settings));
+            let with_settings = |bucket: &Bytes| (bucket.clone(), self.buckets.settings(bucket).clone());
+            let growing = Vec::from_iter(self.growing_buckets().into_iter().map(with_settings));
             let write_all = async |interrupt: &mut Interrupt| {
                 let mut writes = Writes {
                     running: JoinSet::new(),
@@ -163,6 +165,7 @@ async fn condition_of(
     now_ms: u64,
 ) -> Result<Option<Condition>, ClientError> {
     Ok(match expected {
+        _ if mutant!(RewindBlindly) => Some(Condition::Always),
         Expected::Absent => Some(Condition::Absent),
         Expected::Version { expires_ms: Some(at_ms), .. } | Expected::Large { expires_ms: Some(at_ms), .. }
             if *at_ms <= now_ms =>
