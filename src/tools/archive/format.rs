@@ -12,8 +12,8 @@
 //! head-request                         a reader waits for a new head; the file is empty, and only in `archive`
 //! ```
 //!
-//! Each other name ends with the file's size and checksum, so a listing shows a missing or cut file without the key. Times
-//! are Unix milliseconds by the nodes' clocks, and the `END` of a period is not part of it.
+//! Each other name ends with the file's size and checksum, so a listing shows a missing or cut file without the key.
+//! Times are Unix milliseconds by the nodes' clocks, and the `END` of a period is not part of it.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

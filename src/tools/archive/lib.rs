@@ -5,10 +5,10 @@
 //! segments that outgrow their base, start a new chain. A *catalog* records the buckets and the metadata whenever they
 //! change. A small *head* says until when all of that was current, so that an idle shard needs no new files.
 //!
-//! Times only label the positions in the logs. When the cluster's `clock` is set back, the archiver begins a new [`era`].
+//! Times only label the positions in the logs. When the cluster's `clock` is set back, a new [`era`] begins.
 //!
 //! The [`index`] lists the files of an era ([`format`]), and finds the [`window`] of times that they cover. A
-//! [`recovery`] lets the archive reach the `present`, makes a [`plan`] with a chain for each shard, and replays them
+//! [`recovery`] lets the archive reach the [`present`], makes a [`plan`] with a chain for each shard, and replays them
 //! into an ordinary backup. `pruning` deletes the old chains.
 //!
 //! Files are never changed, and archivers take no lock. Two that write to one place only repeat each other's work.
