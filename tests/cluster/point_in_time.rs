@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use kv_archive::time::format_ms;
 use kv_cli_runtime::now_ms;
+use kv_coordination::registry::{ArchiveWindow, BackupPlace, BackupPlaces};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::cli::{cli, cli_json};
 use kv_test_support::files::append;
@@ -531,4 +532,11 @@ async fn an_archiver_notices_at_once_that_its_place_is_gone() {
     await_archived(&nodes).await;
     fs::rename(nodes.cluster.path("shop/archive"), nodes.cluster.path("moved")).unwrap();
     until_true("it takes a new base", async || archiver.log().contains("taking a new base")).await;
+}
+
+#[test]
+fn a_window_that_ends_in_the_future_is_not_current() {
+    let archive = Some(ArchiveWindow { from_ms: Some(0), until_ms: 900_000 });
+    let places = BackupPlaces { places: [("shop".into(), BackupPlace { archive, ..BackupPlace::new(0) })].into() };
+    assert_eq!(places.archives(100_000)[0].age_s, 800);
 }
