@@ -25,6 +25,9 @@ pub type Counts = BTreeMap<String, u64>;
 
 impl State {
     fn record(&mut self, what: What) {
+        if self.is_closed {
+            return;
+        }
         match &what {
             What::Faulted { store, fault: Fault::BadBlock } => drop(self.with_bad_blocks.insert(*store)),
             What::Inconsistent { store, .. } | What::Collections(Event::BadPages { store, .. })
@@ -51,6 +54,7 @@ pub struct Recorder {
 #[derive(Default)]
 struct State {
     history: History,
+    is_closed: bool,
     /// The newest ring that any node has used.
     ring: Option<Arc<Ring>>,
     writes: u64,
@@ -138,6 +142,11 @@ impl Recorder {
 
     pub fn record(&self, what: What) {
         self.state().record(what);
+    }
+
+    /// Ends the history, before writes and steps of the clocks that its invariants do not allow for.
+    pub fn close(&self) {
+        self.state().is_closed = true;
     }
 
     pub fn set_clock(&self, at: Duration, node: u32, offset_ms: i64) {

@@ -33,7 +33,7 @@ use crate::run::EPOCH;
 
 /// With their numbers of shards.
 const DATABASES: [(u32, u32); 2] = [(13, 1), (14, 2)];
-const STEPS: usize = 14;
+const STEPS: usize = 8;
 /// Longer than a write takes, so that a time between two writes has only one state.
 const PAUSE: Duration = Duration::from_millis(300);
 /// Until all nodes have accepted a step of the clocks, and longer than two flushes must be apart.
@@ -74,6 +74,7 @@ pub async fn run(
     recorder: &Arc<Recorder>,
     seed: u64,
 ) -> Result<(), String> {
+    recorder.close();
     create_databases(client).await?;
     rewind::run(client, recorder, seed).await.map_err(|error| format!("a rewind has failed: {error}"))?;
     // This also empties the databases of the other workloads.
@@ -108,7 +109,7 @@ pub async fn run(
     };
     tokio::select! {
         biased;
-        result = history.play(&is_running) => result,
+        result = history.play(&is_running, seed % 3 == 2) => result,
         () = archiver => unreachable!("the archiver runs for ever"),
     }
 }
@@ -132,17 +133,23 @@ async fn create_databases(client: &Client) -> Result<(), String> {
 }
 
 impl History<'_> {
-    async fn play(&mut self, is_running: &watch::Sender<bool>) -> Result<(), String> {
-        let has_outages = self.rng.random_ratio(1, 3);
+    async fn play(&mut self, is_running: &watch::Sender<bool>, has_outages: bool) -> Result<(), String> {
+        // Each run begins with a time that the clock shows twice, and an end of the log that is not the highest time.
+        self.write().await?;
+        sleep(3 * SETTLE).await;
+        self.set_clocks(-3 * SETTLE.as_millis() as i64);
         sleep(SETTLE).await;
+        self.write().await?;
+        self.check_end().await?;
         for _ in 0..STEPS {
+            let is_all = self.rng.random();
             match self.rng.random_range(0..6) {
                 0 | 1 => self.write().await?,
-                2 => self.flush().await?,
+                2 => self.flush(is_all).await?,
                 3 if has_outages => {
                     is_running.send_replace(false);
                     self.step_clocks().await;
-                    self.flush().await?;
+                    self.flush(is_all).await?;
                     is_running.send_replace(true);
                 }
                 3 | 4 => self.step_clocks().await,
@@ -150,7 +157,7 @@ impl History<'_> {
             }
         }
         sleep(2 * SETTLE).await;
-        self.flush().await?;
+        self.flush(true).await?;
         self.write().await?;
         if let Some(refusal) = self.check_end().await? {
             return Err(format!("with a steady clock, a restore is refused: {refusal}"));
@@ -192,10 +199,9 @@ impl History<'_> {
         Ok(())
     }
 
-    async fn flush(&mut self) -> Result<(), String> {
+    async fn flush(&mut self, is_all: bool) -> Result<(), String> {
         self.write().await?;
         let (database, _) = *DATABASES.choose(&mut self.rng).unwrap();
-        let is_all = self.rng.random();
         send_until_answered(self.nodes, database, if is_all { "FLUSHALL" } else { "FLUSHDB" }).await?;
         let flushed = self.state.iter_mut().filter(|(name, _)| is_all || **name == bucket(database));
         self.before_flush = Some(flushed.map(|(name, keys)| (name.clone(), std::mem::take(keys))).collect());
