@@ -19,7 +19,8 @@ pub struct GroupSpec {
     pub id: u64,
     /// The number of recoveries from a lost majority.
     pub generation: u32,
-    /// The first voters of this generation. Later changes are in the group's own log.
+    /// The first voters of this generation. Later changes are in the group's own log. Empty once the group must not
+    /// begin again, because its first state was a copy of another.
     pub founders: Vec<StoreId>,
     pub phase: Phase,
     /// The ring epoch that began this phase.

@@ -182,7 +182,9 @@ pub async fn hold_forgotten_shards(
     view: &View,
     known: &Membership,
     store: StoreId,
+    now_ms: u64,
 ) -> Result<bool, Error> {
+    report_undone_removals(session, view, known, now_ms).await?;
     if view.ring.missing_holds(known, store).is_empty() {
         return Ok(false);
     }
@@ -217,6 +219,30 @@ pub async fn hold_forgotten_shards(
             return Ok(true);
         }
     }
+}
+
+/// Records each bucket whose groups `known` has outlived, although the ring has them again. They were closed, so there
+/// is nothing to adopt.
+async fn report_undone_removals(
+    session: &dyn Session,
+    view: &View,
+    known: &Membership,
+    now_ms: u64,
+) -> Result<(), Error> {
+    for (bucket, specs) in view.ring.groups() {
+        let is_older = has_served(&specs) && specs[0].group.since <= known.epoch;
+        // A ring that release 0.1.4 has saved lacks the shards, but has the property.
+        let is_gone = !known.buckets.configured().get(&bucket).is_some_and(|settings| settings.transactions);
+        if is_older && is_gone && known.buckets.shards(bucket.as_bytes()).is_empty() {
+            let description = format!(
+                "Bucket {bucket} is transactional again after a recovery, although it had been dropped or made \
+                 ordinary. It may have old keys, and hides its ordinary ones until that change is repeated"
+            );
+            let name = format!("reopened-{}", specs[0].group.id);
+            LossRecord { description, since_ms: now_ms }.publish(session, &name).await?;
+        }
+    }
+    Ok(())
 }
 
 /// What an operator chooses for a held bucket. The nodes delete the other shards.

@@ -211,8 +211,13 @@ pub async fn advance_resharding(
             }
             ReshardStep::Reopen => ring.change_phase(bucket, Phase::Closing, Phase::Active),
             ReshardStep::Swap => {
+                // A store that founded a child from now on would begin it without the copy, and pass for a survivor.
+                let mut children = others.to_vec();
+                for child in &mut children {
+                    child.group.founders.clear();
+                }
                 // One write replaces all shards and the property, so no ring mixes parents and children.
-                ring.set_groups(bucket, others.to_vec());
+                ring.set_groups(bucket, children);
                 changes.push(store_count(session, &mut ring, bucket, expected_plan.count).await?);
                 let stage = ReshardStage::Retiring(expected_shards.to_vec());
                 plan = Some(Resharding { stage, ..expected_plan.clone() });

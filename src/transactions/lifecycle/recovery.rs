@@ -56,7 +56,7 @@ async fn next_generation(group: &Group, spec: &GroupSpec) -> Option<GroupSpec> {
         return None;
     }
     let replicas = Vec::from_iter(statuses.iter().flat_map(Status::replicas));
-    if needs_acceptance(&replicas) && !is_accepted && !mutant!(GuardOnlyPartitions) {
+    if (needs_acceptance(&replicas) || lacks_copy(spec, &replicas)) && !is_accepted && !mutant!(GuardOnlyPartitions) {
         if lock(&group.local).blocked_since.replace(spec.since) != Some(spec.since) {
             log::error!(
                 target: LOG_TARGET,
@@ -109,6 +109,13 @@ fn needs_acceptance(replicas: &[&ReplicaStatus]) -> bool {
     let Some(latest) = latest(replicas) else { return true };
     let mut broken = replicas.iter().filter(|replica| !replica.is_running);
     broken.any(|replica| replica.last_log.is_none() || replica.position() > latest.position())
+}
+
+/// Whether the group is the child of a resharding, and no replica has more than its first entry. Each founder writes
+/// that entry by itself, so it is no part of the copy.
+fn lacks_copy(spec: &GroupSpec, replicas: &[&ReplicaStatus]) -> bool {
+    let is_first = |replica: &ReplicaStatus| replica.last_log.is_some_and(|last| last.index == 0);
+    spec.founders.is_empty() && latest(replicas).is_some_and(is_first)
 }
 
 fn has_lost_majority(host: &Host, spec: &GroupSpec, statuses: &[Status]) -> bool {

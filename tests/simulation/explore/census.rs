@@ -311,15 +311,15 @@ impl Census {
         }
     }
 
-    /// Snapshots and cut journals leave every store usable, so only the cluster itself can have given one up.
+    /// Snapshots and cut journals leave every store usable, so only the cluster itself can have given one up. They can
+    /// erase a whole group only if a resharding has created it.
     fn may_need_acceptance(&self) -> bool {
         let counts = self.recorder.counts();
-        let faults = [Kind::BadBlocks, Kind::DamageTable, Kind::LoseDisks, Kind::KeepOutdatedVoter].map(Kind::label);
+        let faults = [Kind::BadBlocks, Kind::DamageTable, Kind::LoseDisks].map(Kind::label);
         !self.plan.deeds.is_empty()
             || counts.contains_key("step: ReplaceDisk")
-            // A snapshot can be from before the groups that the bucket continues with.
-            || counts.contains_key("step: AdoptShards")
-            || counts.contains_key("step: DiscardShards")
+            || self.plan.has_resharding
+                && (self.has_rolled_back.get() || counts.contains_key(&Kind::CutJournals.label()))
             || faults.iter().any(|fault| counts.contains_key(fault))
     }
 

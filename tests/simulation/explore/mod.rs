@@ -148,6 +148,9 @@ const FAILED_WITH_RESHARDING: &[u64] = &[
     1799174808676, // The checker expected a handover before a link that had flapped was trusted again.
     1799174808762, // The harness missed that a snapshot had brought back a shard from before its swap.
     1799174808789, // The harness read the only copy of a shard, which was damaged.
+    1799426129241, // A node founded a new shard after its swap, and a recovery continued from that empty replica.
+    1799427073709, // Likewise, after a forced recovery.
+    1799427073753, // The harness did not expect a cut journal to erase a new shard.
 ];
 
 /// The parts run in parallel, and in rotation in CI.

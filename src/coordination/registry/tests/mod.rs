@@ -3,6 +3,7 @@
 mod buckets;
 mod cases;
 mod changes;
+mod held;
 mod history;
 mod malformed;
 mod unsure;

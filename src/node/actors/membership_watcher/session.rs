@@ -229,7 +229,7 @@ impl Watcher {
                 // This comes first, because the last ring is the only evidence of those shards, and is about to go.
                 if !mutant!(ForgetNewerShards)
                     && let Some(known) = &self.known
-                    && registry::hold_forgotten_shards(session, &view, known, start.store).await?
+                    && registry::hold_forgotten_shards(session, &view, known, start.store, parts.env.wall_ms()).await?
                 {
                     continue;
                 }
