@@ -165,6 +165,7 @@ impl Census {
         let mut undone = BTreeSet::new();
         // The snapshots change which groups serve.
         let before = Vec::from_iter(nodes.iter().map(|node| self.contents([self.machines[*node].data()]).writes));
+        let erased = &self.serving_groups().unwrap_or_default() - &self.remaining().groups;
         self.destroy(nodes, || {
             for ((node, snapshot), mut lost) in nodes.iter().zip(snapshots).zip(before) {
                 let machine = &self.machines[*node];
@@ -173,11 +174,12 @@ impl Census {
                 }
                 let was_lost = machine.lacks_disk();
                 machine.drive.restore(snapshot);
-                if was_lost && machine.has_joined() {
+                let left = self.contents([machine.data()]);
+                // The snapshot can also bring back a shard that an earlier fault has erased.
+                if (was_lost || !left.groups.is_disjoint(&erased)) && machine.has_joined() {
                     self.record(Event::StoreReturned);
                 }
-                let left = self.contents([machine.data()]).writes;
-                lost.retain(|write, group| group.is_some() && !left.contains_key(write));
+                lost.retain(|write, group| group.is_some() && !left.writes.contains_key(write));
                 let lost = BTreeSet::from_iter(lost.into_keys());
                 undone.extend(lost.iter().copied());
                 self.record(Event::RolledBack(lost));
