@@ -33,8 +33,8 @@ use crate::state::{
 
 /// No group in a ring has this ID.
 pub const PLACEHOLDER_ID: u64 = u64::MAX;
-pub(crate) const NO_ANSWER: &str = "the coordination service did not answer in time; it needs a majority of its voters, with \
-                         free disk space";
+pub(crate) const NO_ANSWER: &str =
+    "the coordination service did not answer in time; it needs a majority of its voters, with free disk space";
 const POLL: Duration = Duration::from_millis(2);
 /// A write waits this many request timeouts for the databases that its node creates before its own.
 const QUEUE_TIMEOUTS_MAX: u32 = 12;
