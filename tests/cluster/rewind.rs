@@ -126,6 +126,7 @@ async fn a_bad_deployment_is_undone_beside_a_running_application_and_so_is_the_u
     until_true("the window has begun", async || run(&mut nodes.cli(&["status"])).1.contains("window of")).await;
     create_keys(&nodes, 0, &kinds);
     send(&nodes, 0, "SET other before");
+    cli(&nodes, "set cart pears --bucket ordinary");
     let good = under_prefix(&nodes);
     let good_ms = now_ms() + 1;
     until_true("the clock has advanced", async || now_ms() > good_ms).await;
@@ -171,6 +172,14 @@ async fn a_bad_deployment_is_undone_beside_a_running_application_and_so_is_the_u
     });
     assert_eq!(application.lrange("queue", 0, -1), Ok(Vec::from_iter(rounds + 1..=2 * rounds)));
     assert_eq!(application.mget(&["orders", "app"]), Ok((rounds, "later".to_owned())));
+
+    let restore = format!("restore shop --at {} --replace", format_ms(good_ms));
+    assert_reports(&nodes, &format!("{restore} --yes"), false, "may lack keys of bucket ordinary");
+    assert_reports(&nodes, &format!("{restore} --bucket db0"), false, "database 0 is the bucket `default`");
+    cli(&nodes, "bucket set later transactions=true");
+    cli(&nodes, "set junk 1 --bucket later");
+    cli(&nodes, "restore shop --at now --bucket later --check");
+    assert_eq!(dry_run(&nodes, &format!("{restore} --bucket later")), [("junk".into(), "delete".into())].into());
 }
 
 #[tokio::test]

@@ -89,6 +89,10 @@ impl Recovery<'_> {
     }
 }
 
+pub(crate) fn had_no_ordinary_keys(plan: &Plan, bucket: &str) -> bool {
+    recorded_keys(plan).is_some_and(|recorded| recorded.is_complete && !recorded.buckets.contains(bucket))
+}
+
 /// What the catalogs around the time say. `None` if release 0.1.7 wrote one of them.
 fn recorded_keys(plan: &Plan) -> Option<OrdinaryKeys> {
     let index = &plan.era.index;

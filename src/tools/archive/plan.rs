@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use kv_backup::gap::Gap;
 use kv_backup::place::Place;
 use kv_cli_runtime::CliError;
+use kv_core::database::DatabaseZero;
 use kv_core::mutant;
 
 use crate::era::Era;
 use crate::index::Chain;
+use crate::ordinary::had_no_ordinary_keys;
 use crate::replay::{Damaged, Target};
 use crate::time::format_ms;
 
@@ -62,11 +64,17 @@ impl<'a> Planner<'a> {
                 )));
             }
         };
-        if !window.contains(time_ms) {
-            let nearest = window.describe_nearest(time_ms);
-            return Err(self.place.error(format!("{} is outside the recovery window. {nearest}", format_ms(time_ms))));
-        }
         let mut plan = Plan::new(era, time_ms, self.bucket.map(|bucket| [bucket.into()].into()));
+        // A bucket that was created later was empty, and a rewind must be able to empty it again.
+        let was_absent = |bucket| {
+            window.latest() > Some(time_ms) && era.window(None).contains(time_ms) && had_no_ordinary_keys(&plan, bucket)
+        };
+        if !window.contains(time_ms) && !self.bucket.is_some_and(was_absent) {
+            let time = format_ms(time_ms);
+            let owner = self.bucket.map_or_default(|bucket| format!(" of bucket {bucket}"));
+            let nearest = window.describe_nearest(time_ms);
+            return Err(self.place.error(format!("{time} is outside the recovery window{owner}. {nearest}")));
+        }
         plan.notes.push(format!("reading the state of {}", format_ms(time_ms)));
         let buckets = era.index.buckets().into_iter().filter(|name| self.includes(name));
         let chains = buckets.filter_map(|bucket| era.index.chains_at(bucket, time_ms)).flatten();
@@ -91,9 +99,15 @@ impl<'a> Planner<'a> {
         if let Some(bucket) = self.bucket
             && self.eras.iter().all(|era| era.index.damage.is_empty() && !era.index.lists(bucket))
         {
+            let zero = self.last_era().index.catalog_at(u64::MAX).map(|catalog| catalog.manifest.database_zero());
+            let advice = match zero {
+                Some(DatabaseZero::Default) if bucket == DatabaseZero::Db0.bucket() => {
+                    "Redis database 0 is the bucket `default`"
+                }
+                _ => "Without --at and --before-flush, the newest backup is read; `kv-cli backups` lists the others",
+            };
             return Err(self.place.error(format!(
-                "the archive does not have bucket {bucket}, which was absent or not transactional. Without --at and \
-                 --before-flush, the newest backup is read; `kv-cli backups` lists the others"
+                "the archive does not have bucket {bucket}, which was absent or not transactional. {advice}"
             )));
         }
         match (self.era, self.at_ms) {

@@ -84,3 +84,8 @@ impl Place {
         CliError::Storage { path: self.path.display().to_string(), reason: error.to_string(), is_outage }
     }
 }
+
+/// Turns a [canonical name](Place::canonical_name) into an argument for a command.
+pub fn without_endpoint(name: &str) -> &str {
+    name.rsplit_once(" at ").filter(|_| name.starts_with("s3://")).map_or(name, |(url, _)| url)
+}

@@ -7,6 +7,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use kv_admin::buckets::{await_applied, is_empty, next_keys, read};
 use kv_admin::bulk_delete::{Keys, Request, Tally};
 use kv_archive::time::format_ms;
+use kv_backup::place::without_endpoint;
 use kv_cli_runtime::{CliError, Exit, Interrupt, Name, count, note};
 use kv_client::{Client, ClientError, Failure, QuorumSize};
 use kv_diagnostics::archives::has_stopped;
@@ -127,7 +128,7 @@ impl DropBucket {
             let end = format_ms(archive.window.until_ms);
             note(format_args!(
                 "note: to bring it back from the archive {}, restore with --at {end} --bucket {}",
-                archive.place,
+                without_endpoint(&archive.place),
                 self.name.argument()
             ));
         }

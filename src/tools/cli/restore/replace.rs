@@ -1,5 +1,6 @@
 //! `kv-cli restore --replace`: makes the cluster's keys equal to those of a backup.
 
+use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
@@ -7,13 +8,15 @@ use kv_admin::EvictionCheck;
 use kv_archive::recovery::Recovered;
 use kv_archive::time::format_ms;
 use kv_backup::gap::describe_gaps;
+use kv_backup::place::without_endpoint;
 use kv_backup::restore::refusal;
 use kv_backup::stored::StoredBackup;
-use kv_cli_runtime::{CliError, Exit, Interrupt, Name, count, note};
+use kv_cli_runtime::{CliError, Exit, Interrupt, Name, count, note, quoted};
 use kv_client::Client;
 use kv_core::bucket::Buckets;
 use kv_core::database::DatabaseZero;
 use kv_core::key::Key;
+use kv_diagnostics::archives::has_stopped;
 use kv_import::rewind::{Action, Plan, Selection, Target, Written};
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -23,7 +26,9 @@ use super::Restore;
 use super::metadata::{MetadataPlan, restore_indexes};
 use crate::confirm::confirmed;
 use crate::connection::ConnectOptions;
+use crate::databases::note_if_mistaken;
 use crate::output::Output;
+use crate::status::archives;
 
 /// The summary has a line for each bucket and action.
 const SUMMARY_LINES_MAX: usize = 30;
@@ -38,6 +43,7 @@ impl Restore {
     ) -> Result<Exit, CliError> {
         let selection = self.selection(recovered)?;
         let client = connection.connect(None).await?;
+        note_if_mistaken(&client, self.bucket.as_ref()).await;
         check_describes(backup, &selection, recovered.is_some(), &client)?;
         let mut interrupt = Interrupt::listen()?;
         let metadata = if self.data_only { None } else { backup.metadata().await? };
@@ -59,6 +65,8 @@ impl Restore {
             summarize(&plan, output);
         }
         output.flush()?;
+        let undo = self.plan_undo(&client, &plan).await;
+        undo.warn();
         if has_writes && !self.yes && !interrupt.cancels(ask(output.is_json())).await? {
             note("nothing was restored");
             return Ok(Exit::Usage);
@@ -67,7 +75,7 @@ impl Restore {
         let undo_ms = plan.clock.now_ms();
         if has_writes {
             note(format_args!("note: the state before the first write is that of {}", format_ms(undo_ms)));
-            note(self.describe_undo(undo_ms, &selection, connection));
+            undo.print_commands(undo_ms, self.prefix.as_ref(), connection);
             // The state of a time includes the writes of that whole millisecond.
             sleep(Duration::from_millis(2)).await;
         }
@@ -142,17 +150,46 @@ impl Restore {
         Err(refusal("neither the backup nor the cluster has such keys. Check --bucket and --prefix.".into()))
     }
 
-    fn describe_undo(&self, undo_ms: u64, selection: &Selection, connection: &ConnectOptions) -> String {
-        let prefix = self.prefix.as_ref().map_or_default(|prefix| format!(" --prefix {}", prefix.argument()));
-        let place = if self.time.is_set() { self.place_arguments() } else { "ARCHIVE".into() };
-        let command = format!("kv-cli restore {place} --at {} --replace", format_ms(undo_ms));
-        let with_bucket = |bucket: String| format!("\n  {command}{bucket}{prefix}{}", connection.as_arguments(None));
-        let buckets = match &selection.buckets {
-            Some(buckets) => buckets.iter().map(|it| format!(" --bucket {}", Name::new(&it[..]).argument())).collect(),
-            None => vec![String::new()],
-        };
-        let commands = String::from_iter(buckets.into_iter().map(with_bucket));
-        format!("If an archiver is running, this undoes the restore in transactional buckets:{commands}")
+    async fn plan_undo(&self, client: &Client, plan: &Plan) -> Undo {
+        let running = archives(client).await.into_iter().find(|it| it.window.from_ms.is_some() && !has_stopped(it));
+        let place = running.map(|archive| match self.time.is_set() {
+            true => self.place_arguments(),
+            false => quoted(without_endpoint(&archive.place)),
+        });
+        let buckets = BTreeSet::from_iter(plan.keys.keys().map(|(bucket, _)| bucket));
+        let names = buckets.into_iter().map(|bucket| Name::new(&bucket[..]));
+        let (archived, others) =
+            names.partition(|name| place.is_some() && plan.buckets.is_transactional(name.as_ref()));
+        Undo { place: place.unwrap_or_default(), archived, others }
+    }
+}
+
+/// How the writes could be undone in turn.
+struct Undo {
+    /// The arguments that name a running archive.
+    place: String,
+    archived: Vec<Name>,
+    others: Vec<Name>,
+}
+
+impl Undo {
+    fn warn(&self) {
+        let Some(first) = self.others.first() else { return };
+        let more = if self.others.len() > 1 { format!(" and {} more", self.others.len() - 1) } else { String::new() };
+        note(format_args!("note: no archiver records bucket {first}{more}; only a new backup could undo this there"));
+    }
+
+    /// One for each bucket, because an archive cannot rewind a whole cluster that has ordinary keys.
+    fn print_commands(&self, undo_ms: u64, prefix: Option<&Name>, connection: &ConnectOptions) {
+        let Undo { place, archived, .. } = self;
+        let time = format_ms(undo_ms);
+        let rest = prefix.map_or_default(|it| format!(" --prefix {}", it.argument())) + &connection.as_arguments(None);
+        if !archived.is_empty() {
+            note("To return to it:");
+        }
+        for bucket in archived {
+            note(format_args!("  kv-cli restore {place} --at {time} --replace --bucket {}{rest}", bucket.argument()));
+        }
     }
 }
 
@@ -166,10 +203,11 @@ fn check_describes(
     let manifest = &backup.manifest;
     let gaps = manifest.gaps.iter().filter(|gap| selection.is_affected_by(gap, &manifest.buckets));
     if let Some(gaps) = describe_gaps(gaps) {
-        return Err(refusal(format!(
-            "the backup {gaps}.\n--replace would delete those keys. Choose other buckets with --bucket, or another \
-             backup."
-        )));
+        let (source, advice) = match is_replayed {
+            true => ("the state from the archive", "Rewind each transactional bucket with --bucket"),
+            false => ("the backup", "Choose other buckets with --bucket, or another backup"),
+        };
+        return Err(refusal(format!("{source} {gaps}.\n--replace would delete those keys. {advice}.")));
     }
     let ring = client.ring();
     let members = ring.ring.members();

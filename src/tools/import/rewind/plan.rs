@@ -28,7 +28,7 @@ const EXAMPLES_MAX: usize = 5;
 
 pub struct Plan {
     pub(super) steps: Spool<Step>,
-    pub(super) buckets: Buckets,
+    pub buckets: Buckets,
     pub clock: ClusterClock,
     /// By bucket and action.
     pub keys: BTreeMap<(Bytes, Action), Keys>,
