@@ -331,9 +331,9 @@ pub enum Mutant {
     /// A node takes a database for empty because its own ring lacks it, although another node may have created it.
     #[cfg(feature = "mutants")]
     TrustUnusedDatabase,
-    /// A drop removes groups that still serve the nodes with an older ring.
+    /// A drop is acknowledged while its groups still serve.
     #[cfg(feature = "mutants")]
-    DropWithoutSeal,
+    ConfirmDropEarly,
     /// A database that is ordinary only by default uses sloppy quorums.
     #[cfg(feature = "mutants")]
     SloppyByDefault,

@@ -22,7 +22,6 @@ use futures_util::future::join_all;
 use kv_coordination::registry;
 use kv_core::group::Phase;
 use kv_core::id::{Epoch, NodeId, StoreId};
-use kv_core::mutant;
 use kv_core::request::Failure;
 use kv_core::shard::{Resharding, ShardSpec};
 use kv_node::groups::Services;
@@ -137,7 +136,7 @@ async fn close(groups: &[Arc<Group>], epoch: Epoch) -> Option<bool> {
     if registry::is_dropping(&**session, &host.bucket_name(), epoch).await.ok()? {
         let step = NativeStep::Seal(epoch);
         let seals = join_all(groups.iter().map(|group| group.run_step(&step, None)));
-        return Some(mutant!(DropWithoutSeal) || seals.await.iter().all(|reply| *reply == Ok(true)));
+        return Some(seals.await.iter().all(|reply| *reply == Ok(true)));
     }
     let step = NativeStep::Close(epoch);
     if let [only] = groups {

@@ -91,6 +91,19 @@ fn under_prefix(nodes: &Nodes) -> BTreeMap<String, Value> {
     contents(nodes, "default").into_iter().filter(|(key, _)| key.starts_with("app:")).collect()
 }
 
+async fn start_archiver(nodes: &Nodes) -> Process {
+    let mut follow = nodes.cli(&["backup", "shop", "--follow"]);
+    let archiver = Process(follow.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    until_true("the window has begun", async || run(&mut nodes.cli(&["status"])).1.contains("window of")).await;
+    archiver
+}
+
+/// The command that a rewind has printed, without the options that the tests add to each.
+fn undo_command(notes: &str) -> String {
+    let command = notes.lines().find_map(|line| line.trim().strip_prefix("kv-cli ")).expect(notes);
+    format!("{} --yes", command.split(" --timeout").next().unwrap())
+}
+
 /// Returns once the restore has compared the keys and waits for an answer.
 fn start_until_prompt(nodes: &Nodes, restore: &str) -> Child {
     let mut command = nodes.cli(&Vec::from_iter(restore.split(' ')));
@@ -121,9 +134,7 @@ impl Drop for StopOnDrop<'_> {
 async fn a_bad_deployment_is_undone_beside_a_running_application_and_so_is_the_undo() {
     let nodes = Nodes::start_transactional(&[0]).await;
     let kinds = [&EVERY_BUCKET[..], &TRANSACTIONAL].concat();
-    let mut follow = nodes.cli(&["backup", "shop", "--follow"]);
-    let _archiver = Process(follow.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-    until_true("the window has begun", async || run(&mut nodes.cli(&["status"])).1.contains("window of")).await;
+    let _archiver = start_archiver(&nodes).await;
     create_keys(&nodes, 0, &kinds);
     send(&nodes, 0, "SET other before");
     cli(&nodes, "set cart pears --bucket ordinary");
@@ -162,8 +173,7 @@ async fn a_bad_deployment_is_undone_beside_a_running_application_and_so_is_the_u
         assert_eq!(untouched(), before);
         assert_eq!(dry_run(&nodes, &restore), BTreeMap::new());
 
-        let undo = stderr.lines().find_map(|line| line.trim().strip_prefix("kv-cli ")).unwrap();
-        let undone = cli_json(&nodes, &format!("{} --yes", undo.split(" --timeout").next().unwrap()));
+        let undone = cli_json(&nodes, &undo_command(&stderr));
         assert_eq!([&undone["changed"], &undone["restored"], &undone["deleted"]], [12; 3], "{undone}");
         assert_eq!(under_prefix(&nodes), bad);
         assert_eq!(untouched(), before);
@@ -176,10 +186,29 @@ async fn a_bad_deployment_is_undone_beside_a_running_application_and_so_is_the_u
     let restore = format!("restore shop --at {} --replace", format_ms(good_ms));
     assert_reports(&nodes, &format!("{restore} --yes"), false, "may lack keys of bucket ordinary");
     assert_reports(&nodes, &format!("{restore} --bucket db0"), false, "database 0 is the bucket `default`");
+    let notes = run(&mut nodes.cli(&["restore", "shop", "--at", "latest", "--bucket", "default"])).2;
+    assert_contains(&notes, &["select the same state with: shop --at 2"]);
     cli(&nodes, "bucket set later transactions=true");
     cli(&nodes, "set junk 1 --bucket later");
     cli(&nodes, "restore shop --at now --bucket later --check");
     assert_eq!(dry_run(&nodes, &format!("{restore} --bucket later")), [("junk".into(), "delete".into())].into());
+}
+
+#[tokio::test]
+async fn the_undo_of_a_rewind_to_another_cluster_names_the_archive_of_the_target() {
+    let clusters = [Nodes::start_single_transactional().await, Nodes::start_single_transactional().await];
+    let mut archivers = vec![];
+    for (nodes, owner) in clusters.iter().zip(["source", "target"]) {
+        send(nodes, 0, &format!("SET {owner} 1"));
+        archivers.push(start_archiver(nodes).await);
+    }
+    let [source, target] = &clusters;
+    let own = contents(target, "default");
+    let place = source.cluster.path("shop").display().to_string();
+    let (code, _, notes) = run(&mut target.cli(&["restore", &place, "--at", "latest", "--replace", "--yes"]));
+    assert_eq!((code, contents(target, "default")), (0, contents(source, "default")), "{notes}");
+    cli(target, &undo_command(&notes));
+    assert_eq!(contents(target, "default"), own);
 }
 
 #[tokio::test]
@@ -344,4 +373,25 @@ async fn a_merge_refuses_other_values_in_a_transactional_bucket_and_counts_what_
     assert_eq!([&merged["keys"], &merged["unchanged_keys"], &merged["expired"]], [1, 2, sessions], "{merged}");
     assert_eq!(cli_json(&nodes, "restore monday --bucket default --into db1")["expired"], sessions);
     assert_eq!(kv(&nodes, 0).mget(&["invoice", "missing"]), Ok((1, 1)));
+}
+
+#[tokio::test]
+async fn a_restore_fails_if_an_application_creates_a_key_before_it() {
+    let nodes = Nodes::start_single_transactional().await;
+    let mut redis = kv(&nodes, 0);
+    let keys = 0..500;
+    let () = redis.mset(&Vec::from_iter(keys.clone().map(|key| (key, "old")))).unwrap();
+    cli(&nodes, "backup monday");
+    for options in [&[][..], &["--bucket", "default"]] {
+        query(&mut redis, "FLUSHDB");
+        let mut command = nodes.cli(&[&["restore", "monday", "--concurrency", "1"], options].concat());
+        let restore = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        until_true("the checks have passed", async || query(&mut redis, "DBSIZE") != ::redis::Value::Int(0)).await;
+        let mut pipeline = ::redis::pipe();
+        keys.clone().for_each(|key| _ = pipeline.set_nx(key, "new"));
+        // The restore may have been faster.
+        let has_created = pipeline.query::<Vec<bool>>(&mut redis).unwrap().contains(&true);
+        let output = restore.wait_with_output().unwrap();
+        assert_eq!(output.status.code(), Some(if has_created { 2 } else { 0 }), "{output:?}");
+    }
 }

@@ -68,7 +68,7 @@ const LASTING: &[Mutant] = &[
 const CLUSTER_CLIENTS: &[Mutant] =
     &[Mutant::ScanCurrentSlots, Mutant::RedirectToFormerPrimary, Mutant::EvictFromLargestShard];
 
-const DATABASES: &[Mutant] = &[Mutant::TrustUnusedDatabase, Mutant::LimitEachDatabase, Mutant::DropWithoutSeal];
+const DATABASES: &[Mutant] = &[Mutant::TrustUnusedDatabase, Mutant::LimitEachDatabase, Mutant::ConfirmDropEarly];
 
 const MOVES: &[Mutant] = &[Mutant::MoveUnlockedSource, Mutant::CancelWithoutReceipt, Mutant::FlushLockedSource];
 
@@ -215,7 +215,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::DropMovedVector, &[0]),
     (Mutant::CommitAfterPanic, &[0]),
     (Mutant::TrustUnusedDatabase, &[3]),
-    (Mutant::DropWithoutSeal, &[0]),
+    (Mutant::ConfirmDropEarly, &[0]),
     (Mutant::LimitEachDatabase, &[0]),
     (Mutant::MoveUnlockedSource, &[0]),
     (Mutant::CancelWithoutReceipt, &[0]),
@@ -224,7 +224,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::KeepChangesOfFailedStep, &[0]),
     (Mutant::SkipDirectWrite, &[0]),
     (Mutant::HideArchiveGap, &[1]),
-    (Mutant::ArchiveUncommittedBatch, &[0]),
+    (Mutant::ArchiveUncommittedBatch, &[5]),
     (Mutant::LatestByClock, &[0]),
     (Mutant::AcceptRepeatedTime, &[0]),
     (Mutant::SplitFlushAll, &[0]),

@@ -109,7 +109,8 @@ impl<'a> Planner<'a> {
             let since = self.since_set_back(era);
             let has_gap = window.periods().len() > 1;
             let gap = if has_gap { ", unless it is in a gap that `kv-cli backups` shows" } else { "" };
-            let reason = format!("the archive has no flush that deleted a key{until}{since}{gap}; use --at");
+            let advice = self.stopped_advice(era);
+            let reason = format!("the archive has no flush that deleted a key{until}{since}{gap}; use --at{advice}");
             return Err(self.place.error(reason));
         };
         self.check_no_hidden_flush(era, last.flush.time_ms)?;

@@ -30,10 +30,12 @@ pub mod index;
 mod ordinary;
 pub mod plan;
 pub mod present;
-mod pruning;
+pub mod pruning;
 pub mod recovery;
 pub mod replay;
 mod session;
 mod source;
 pub mod time;
 pub mod window;
+
+pub use kv_transactions::state::SKEW_MS_MAX;

@@ -73,7 +73,8 @@ impl<'a> Planner<'a> {
             let time = format_ms(time_ms);
             let owner = self.bucket.map_or_default(|bucket| format!(" of bucket {bucket}"));
             let nearest = window.describe_nearest(time_ms);
-            return Err(self.place.error(format!("{time} is outside the recovery window{owner}. {nearest}")));
+            let advice = if window.latest() < Some(time_ms) { self.stopped_advice(era) } else { "" };
+            return Err(self.place.error(format!("{time} is outside the recovery window{owner}. {nearest}{advice}")));
         }
         plan.notes.push(format!("reading the state of {}", format_ms(time_ms)));
         let buckets = era.index.buckets().into_iter().filter(|name| self.includes(name));
@@ -169,6 +170,14 @@ impl<'a> Planner<'a> {
 
     pub(crate) fn needs_era(&self, era: &Era, time_ms: u64) -> bool {
         !self.era_of(time_ms).is_ok_and(|found| found.number == era.number)
+    }
+
+    /// Continues a refusal that a running archiver may resolve.
+    pub(crate) fn stopped_advice(&self, era: &Era) -> &'static str {
+        match self.present_ms.is_none() && era.number == self.last_era().number {
+            true => "\nIf its archiver has stopped, start it and try again; it catches up from the nodes' logs.",
+            false => "",
+        }
     }
 
     /// Continues a refusal that an earlier era may resolve.

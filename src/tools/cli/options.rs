@@ -130,6 +130,11 @@ impl TimeOptions {
         self.at.is_some() || self.before_flush || self.era.is_some()
     }
 
+    /// Whether they will select the same state later.
+    pub fn is_fixed(&self) -> bool {
+        matches!(self.at, Some(Moment::At(_)))
+    }
+
     /// `None` without these options. Without a bucket, it replays all.
     pub async fn recover(
         &self,

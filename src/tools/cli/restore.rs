@@ -4,6 +4,7 @@ mod checks;
 mod merge;
 mod metadata;
 mod replace;
+mod undo;
 
 use std::path::{Path, PathBuf};
 
@@ -15,6 +16,7 @@ use kv_backup::stored::StoredBackup;
 use kv_cli_runtime::{CliError, Exit, Interrupt, MAX_IN_FLIGHT, Name, count, is_transient, note, quoted};
 use kv_client::{ClientError, Failure};
 use kv_import::bucket_restore::{BucketRestore, Totals};
+use kv_import::rewind::Keys;
 use kv_import::scheduler::Scheduler;
 use kv_import::tally::Tally;
 use kv_import::writer::WriteOptions;
@@ -43,8 +45,8 @@ grace period (reap.grace, one day by default) and could resurrect deleted keys. 
 age.
 
 --replace instead makes the keys equal to the backup, whatever its age: it changes, restores and deletes only those \
-that differ, after showing them and asking. --bucket and --prefix narrow it. A key that an application writes after \
-the comparison is left alone, and the exit code is then 2.
+that differ, after showing them and asking. --bucket and --prefix narrow it. If an application writes one of those \
+keys after the comparison, it is left alone, and the exit code is 2.
 
 Without --replace, --bucket copies one bucket as new writes, whatever the backup's age, and never replaces a key.
 
@@ -143,13 +145,30 @@ impl Restore {
         connection: ConnectOptions,
         output: &mut Output,
     ) -> Result<Exit, CliError> {
-        match &self.bucket {
+        let result = match &self.bucket {
             _ if self.replace => Box::pin(self.replace(backup, recovered, &connection, output)).await,
             Some(source) if !self.check => {
                 let at_ms = recovered.map(|recovered| recovered.time_ms);
                 self.restore_bucket(backup, at_ms, source, &connection, output).await
             }
             _ => self.merge(backup, recovered, &connection, output).await,
+        };
+        // The same command could read a later state, such as the one that the operator wants to undo.
+        let source = match recovered {
+            Some(_) if !self.time.is_fixed() => self.place_arguments() + &self.time.as_arguments(recovered),
+            None if backup.path != self.folder => quoted(backup.path.display().to_string()),
+            _ => return result,
+        };
+        match result {
+            Err(CliError::Interrupted(exit)) => {
+                note(format_args!("error: interrupted; to read the same state, run it again with: {source}"));
+                Ok(exit)
+            }
+            Err(error) if !self.check => {
+                note(format_args!("note: if you repeat the restore, select the same state with: {source}"));
+                Err(error)
+            }
+            result => result,
         }
     }
 
@@ -184,7 +203,7 @@ impl Restore {
         let client = crate::import::connect(connection).await?;
         let options = WriteOptions { skip_existing: true, uses_commands: true, ..WriteOptions::default() };
         let mut scheduler = Scheduler::new(client, options, self.concurrency).await;
-        let Totals { tally, refused } = restore.run(&settings, keys, &mut scheduler, &mut interrupt).await?;
+        let Totals { tally, refused, conflicts } = restore.run(&settings, keys, &mut scheduler, &mut interrupt).await?;
         let mut indexed = Ok(());
         if backup.manifest.metadata.as_ref().is_some_and(|summary| summary.indexes.is_some())
             && let Some(metadata) = backup.metadata().await?
@@ -196,7 +215,7 @@ impl Restore {
         let Tally { keys: restored, existing, expired, .. } = tally;
         let buckets = &backup.manifest.buckets;
         let complete = refused.finish().and(backup.check_complete(|gap| gap.affects_bucket(source.as_ref(), buckets)));
-        let complete = complete.and(indexed);
+        let complete = check_conflicts(&conflicts).and(complete).and(indexed);
         if output.is_json() {
             output.json(&json!({
                 "folder": backup.path.to_string_lossy(), "bucket": source.as_json(),
@@ -245,6 +264,17 @@ async fn note_archive(path: &Path) {
     }
 }
 
+fn check_conflicts(conflicts: &Keys) -> Result<(), CliError> {
+    if conflicts.count == 0 {
+        return Ok(());
+    }
+    Err(CliError::Usage(format!(
+        "the restore is incomplete: it left {} unchanged that others wrote meanwhile: {conflicts}\nTo replace those \
+         values, stop the applications that write them, and repeat the restore with --replace.",
+        count(conflicts.count, "key")
+    )))
+}
+
 fn print_restored(restored: &Names, output: &mut Output) {
     let [buckets, users, znodes] = [&restored.buckets, &restored.users, &restored.znodes].map(Vec::len);
     if buckets + users + znodes > 0 {
@@ -259,7 +289,7 @@ fn print_restored(restored: &Names, output: &mut Output) {
 fn print_expired(keys: u64, output: &mut Output) {
     if keys > 0 {
         output.line(format_args!(
-            "not restored: {} that expired; `kv-cli export --backup` shows them",
+            "not restored: {} that expired; `kv-cli export --backup` shows them as JSON",
             count(keys, "key")
         ));
     }

@@ -13,16 +13,17 @@ use kv_backup::restore::{Report, refusal};
 use kv_backup::retry::with_retries;
 use kv_backup::snapshot::{Snapshot, Stored};
 use kv_backup::stored::StoredBackup;
-use kv_cli_runtime::{CliError, CliFuture, Interrupt, Name, Progress, is_transient, note};
+use kv_cli_runtime::{CliError, CliFuture, Interrupt, Name, Progress, is_transient, note, now_ms};
 use kv_client::Client;
 use kv_core::bucket::{BucketSettings, Buckets};
 use kv_core::key::Key;
 
 use crate::entry::{Data, Entry, Value, from_stored};
 use crate::restorable::{Rules, keep_storable};
+use crate::rewind::Keys;
 use crate::scheduler::Scheduler;
 use crate::tally::Tally;
-use crate::writer;
+use crate::writer::{self, Outcome};
 
 pub struct BucketRestore<'a> {
     pub backup: &'a StoredBackup,
@@ -36,6 +37,8 @@ pub struct BucketRestore<'a> {
 pub struct Totals {
     pub tally: Tally,
     pub refused: RefusedKeys,
+    /// Without `skip_existing`, the keys that others have created with other values since the check.
+    pub conflicts: Keys,
 }
 
 impl BucketRestore<'_> {
@@ -140,7 +143,7 @@ impl BucketRestore<'_> {
             while let Some(page) = snapshot.next_page(&|key| key.bucket == self.source.as_ref()).await? {
                 for (key, stored) in page.items {
                     while !scheduler.has_room() {
-                        totals.finish_one(scheduler, progress).await?;
+                        totals.finish_one(self.skip_existing, scheduler, progress).await?;
                     }
                     let values = values_of(stored, settings);
                     let bytes = values.iter().map(|value| value.data.memory()).sum();
@@ -148,7 +151,7 @@ impl BucketRestore<'_> {
                 }
             }
             while !scheduler.is_done() {
-                totals.finish_one(scheduler, progress).await?;
+                totals.finish_one(self.skip_existing, scheduler, progress).await?;
             }
             totals.tally.expired += snapshot.expired;
             Ok(totals)
@@ -157,11 +160,23 @@ impl BucketRestore<'_> {
 }
 
 impl Totals {
-    async fn finish_one(&mut self, scheduler: &mut Scheduler, progress: &mut Progress) -> Result<(), CliError> {
+    async fn finish_one(
+        &mut self,
+        skip_existing: bool,
+        scheduler: &mut Scheduler,
+        progress: &mut Progress,
+    ) -> Result<(), CliError> {
         let Some((entry, mut result)) = scheduler.next().await.transpose()? else { return Ok(()) };
         // A new attempt would skip a key that has got only some of its siblings.
         if result.as_ref().is_err_and(is_transient) && entry.values.len() == 1 {
             result = with_retries(is_transient, || writer::write(&scheduler.client, &entry, scheduler.options)).await;
+        }
+        // The value may also be that of an attempt with an unknown outcome.
+        if !skip_existing && matches!(result, Ok(Outcome::Skipped)) {
+            let has_values = || writer::has_values(&scheduler.client, &entry, now_ms());
+            if !with_retries(is_transient, has_values).await? {
+                self.conflicts.add(&entry.key);
+            }
         }
         match result {
             Ok(outcome) => self.tally.record(outcome),

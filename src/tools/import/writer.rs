@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use kv_admin::buckets::transactional;
+use kv_backup::snapshot::{Stored, read_whole};
 use kv_cli_runtime::page_file::{CollectionBuilder, LARGE_BYTES};
 use kv_cli_runtime::{is_transient, now_ms, run_blocking};
 use kv_client::{BlindWrite, Client, ClientError, Context, Failure};
@@ -19,7 +20,8 @@ use kv_core::request::{Change, Condition, Edit, Lifetime, Operation};
 use kv_wire::collection::{write_encoded, write_string};
 use tokio::time::sleep;
 
-use crate::entry::{Data, Entry, Value};
+use crate::compare::are_equal;
+use crate::entry::{Data, Entry, Value, from_stored};
 
 /// A larger value is not sent whole. A node closes the connection on a request above `limits.message_bytes_max`.
 pub const MESSAGE_BYTES_MAX: usize = 128 << 20;
@@ -96,6 +98,12 @@ pub async fn write_if(client: &Client, entry: &Entry, condition: Condition) -> R
         return Ok(false);
     }
     Box::pin(put_siblings(client, key, newer, &None, BlindWrite::Sibling)).await.map(|_| true)
+}
+
+/// `false` also for a collection that is too large to read at once.
+pub async fn has_values(client: &Client, entry: &Entry, now_ms: u64) -> Result<bool, ClientError> {
+    let current = read_whole(client, &entry.key).await?.map(|values| from_stored(Stored::Values(values)));
+    Ok(current.is_some_and(|current| are_equal(&entry.values, &current, now_ms)))
 }
 
 /// A node closes the connection on a request that exceeds its limit, without giving the reason.

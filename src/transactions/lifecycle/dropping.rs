@@ -3,6 +3,7 @@
 use kv_coordination::registry::losses::LossRecord;
 use kv_coordination::registry::{self, View};
 use kv_core::group::Phase;
+use kv_core::mutant;
 use kv_core::request::Failure;
 use kv_node::redis::Feature;
 use tokio::time::{sleep, timeout};
@@ -52,6 +53,9 @@ impl Transactions {
     async fn remove(&self, name: &str, group: Option<u64>) -> Result<bool, registry::Error> {
         let session = self.session().await;
         registry::begin_drop(&**session, name).await?;
+        if mutant!(ConfirmDropEarly) {
+            return Ok(true);
+        }
         self.await_epoch(registry::latest_epoch(&**session).await?).await;
         loop {
             // A write may have created the database again, with another group.

@@ -55,7 +55,7 @@
 //! SkipDirectWrite, and its archive HideArchiveGap and ArchiveUncommittedBatch. During a resharding, strict
 //! serializability catches SkipReshardTail, RetryInChild and SwapWithoutCheck. After a recovery, a bucket must have
 //! the shards that any member knew, which catches ForgetNewerShards. Restores under stepping clocks catch
-//! LatestByClock, AcceptRepeatedTime and SplitFlushAll. Dropped databases catch DropWithoutSeal, and a
+//! LatestByClock, AcceptRepeatedTime and SplitFlushAll. Dropped databases catch ConfirmDropEarly, and a
 //! rewind beside an application RewindBlindly.
 //!
 //! Four more mutants affect only the coordination service and are caught by `tests/simulation/nookeeper`:

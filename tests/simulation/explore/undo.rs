@@ -10,8 +10,10 @@ use std::time::Duration;
 use kv::client::Client;
 use kv::core::id::NodeId;
 use kv::storage::memory::MemoryDisk;
+use kv_archive::era::Era;
 use kv_archive::index::BadFiles;
 use kv_archive::plan::{Plan, Planner};
+use kv_archive::pruning::prune;
 use kv_archive::recovery::{Moment, Recovery};
 use kv_archive::replay::{ChainReplay, Damaged};
 use kv_backup::codec::Codec;
@@ -163,7 +165,10 @@ impl History<'_> {
             return Err(format!("with a steady clock, a restore is refused: {refusal}"));
         }
         // A step that no archiver sees, and that no write follows in time, leaves no trace.
-        if has_outages { Ok(()) } else { self.check_moments().await }
+        if !has_outages {
+            self.check_moments().await?;
+        }
+        self.check_pruning().await
     }
 
     fn set_clocks(&mut self, offset_ms: i64) {
@@ -254,6 +259,28 @@ impl History<'_> {
             self.judge(&format!("the state of {time_ms}"), result, state)?;
         }
         Ok(())
+    }
+
+    /// Pruning must leave the earlier eras until the last one reaches back to the horizon, and never harm that one.
+    async fn check_pruning(&self) -> Result<(), String> {
+        let Recovery { place, codec, .. } = self.recovery();
+        let list = async || Era::list(&place, &codec, &BadFiles::new()).await.map_err(|error| error.to_string());
+        let eras = list().await?;
+        let window = eras[eras.len() - 1].window(None);
+        let start_ms = window.periods().first().ok_or("the last era has no window")?.start;
+        let end_ms = window.latest().unwrap_or(start_ms);
+        for (horizon_ms, wanted) in [(start_ms - 1, eras.len().min(2)..=eras.len()), (end_ms, 1..=1)] {
+            prune(&place, &codec, horizon_ms).await.map_err(|error| error.to_string())?;
+            let left = list().await?.len();
+            if !wanted.contains(&left) {
+                return Err(format!("pruning until {horizon_ms} has left {left} of {} eras", eras.len()));
+            }
+        }
+        let recovery = self.recovery();
+        let eras = &recovery.await_archiver().await.map_err(|error| error.to_string())?.eras;
+        let planner = Planner { place: &place, eras, era: None, bucket: None, at_ms: None, present_ms: None };
+        let latest = self.replay(planner.at_time().map_err(|error| error.to_string())).await?;
+        self.judge("latest after pruning", latest, &self.state)?.map_or(Ok(()), Err)
     }
 
     /// Returns a refusal.

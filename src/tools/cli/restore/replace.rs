@@ -1,34 +1,29 @@
 //! `kv-cli restore --replace`: makes the cluster's keys equal to those of a backup.
 
-use std::collections::BTreeSet;
 use std::thread;
-use std::time::Duration;
 
 use kv_admin::EvictionCheck;
 use kv_archive::recovery::Recovered;
 use kv_archive::time::format_ms;
 use kv_backup::gap::describe_gaps;
-use kv_backup::place::without_endpoint;
 use kv_backup::restore::refusal;
 use kv_backup::stored::StoredBackup;
-use kv_cli_runtime::{CliError, Exit, Interrupt, Name, count, note, quoted};
+use kv_cli_runtime::{CliError, Exit, Interrupt, Name, count, note};
 use kv_client::Client;
 use kv_core::bucket::Buckets;
 use kv_core::database::DatabaseZero;
 use kv_core::key::Key;
-use kv_diagnostics::archives::has_stopped;
 use kv_import::rewind::{Action, Plan, Selection, Target, Written};
 use serde_json::json;
 use tokio::sync::oneshot;
-use tokio::time::sleep;
 
-use super::Restore;
 use super::metadata::{MetadataPlan, restore_indexes};
+use super::undo::Undo;
+use super::{Restore, check_conflicts};
 use crate::confirm::confirmed;
 use crate::connection::ConnectOptions;
 use crate::databases::note_if_mistaken;
 use crate::output::Output;
-use crate::status::archives;
 
 /// The summary has a line for each bucket and action.
 const SUMMARY_LINES_MAX: usize = 30;
@@ -65,19 +60,17 @@ impl Restore {
             summarize(&plan, output);
         }
         output.flush()?;
-        let undo = self.plan_undo(&client, &plan).await;
+        let undo = Undo::find(self, &client, &plan).await;
         undo.warn();
         if has_writes && !self.yes && !interrupt.cancels(ask(output.is_json())).await? {
             note("nothing was restored");
             return Ok(Exit::Usage);
         }
 
-        let undo_ms = plan.clock.now_ms();
+        let undo_ms = undo.choose_time_ms(plan.clock).await;
         if has_writes {
             note(format_args!("note: the state before the first write is that of {}", format_ms(undo_ms)));
             undo.print_commands(undo_ms, self.prefix.as_ref(), connection);
-            // The state of a time includes the writes of that whole millisecond.
-            sleep(Duration::from_millis(2)).await;
         }
         let advised = |error| self.advised(error, &self.time.as_arguments(recovered), &connection.as_arguments(None));
         let mut report = metadata_plan.apply(&client, backup, &mut interrupt).await.map_err(advised)?;
@@ -91,7 +84,7 @@ impl Restore {
         let definitions = metadata.iter().flat_map(|it| &it.indexes).filter(|(bucket, _)| has_indexes(bucket));
         let indexed = restore_indexes(&client, definitions, self.overwrite_metadata, &mut report, &mut interrupt).await;
         let evicted = evictions.finish().await;
-        let complete = check_conflicts(&written).and(written.refused.finish()).and(indexed.map_err(advised));
+        let complete = check_conflicts(&written.conflicts).and(written.refused.finish()).and(indexed.map_err(advised));
         let complete = complete.and(backup.check_complete(|gap| !gap.affects_keys() && is_whole && !self.data_only));
         let Written { changed, restored, deleted, conflicts, .. } = written;
         if output.is_json() {
@@ -148,48 +141,6 @@ impl Restore {
             return Ok(());
         }
         Err(refusal("neither the backup nor the cluster has such keys. Check --bucket and --prefix.".into()))
-    }
-
-    async fn plan_undo(&self, client: &Client, plan: &Plan) -> Undo {
-        let running = archives(client).await.into_iter().find(|it| it.window.from_ms.is_some() && !has_stopped(it));
-        let place = running.map(|archive| match self.time.is_set() {
-            true => self.place_arguments(),
-            false => quoted(without_endpoint(&archive.place)),
-        });
-        let buckets = BTreeSet::from_iter(plan.keys.keys().map(|(bucket, _)| bucket));
-        let names = buckets.into_iter().map(|bucket| Name::new(&bucket[..]));
-        let (archived, others) =
-            names.partition(|name| place.is_some() && plan.buckets.is_transactional(name.as_ref()));
-        Undo { place: place.unwrap_or_default(), archived, others }
-    }
-}
-
-/// How the writes could be undone in turn.
-struct Undo {
-    /// The arguments that name a running archive.
-    place: String,
-    archived: Vec<Name>,
-    others: Vec<Name>,
-}
-
-impl Undo {
-    fn warn(&self) {
-        let Some(first) = self.others.first() else { return };
-        let more = if self.others.len() > 1 { format!(" and {} more", self.others.len() - 1) } else { String::new() };
-        note(format_args!("note: no archiver records bucket {first}{more}; only a new backup could undo this there"));
-    }
-
-    /// One for each bucket, because an archive cannot rewind a whole cluster that has ordinary keys.
-    fn print_commands(&self, undo_ms: u64, prefix: Option<&Name>, connection: &ConnectOptions) {
-        let Undo { place, archived, .. } = self;
-        let time = format_ms(undo_ms);
-        let rest = prefix.map_or_default(|it| format!(" --prefix {}", it.argument())) + &connection.as_arguments(None);
-        if !archived.is_empty() {
-            note("To return to it:");
-        }
-        for bucket in archived {
-            note(format_args!("  kv-cli restore {place} --at {time} --replace --bucket {}{rest}", bucket.argument()));
-        }
     }
 }
 
@@ -265,15 +216,4 @@ async fn ask(is_json: bool) -> Result<bool, CliError> {
     let (sender, answer) = oneshot::channel();
     thread::spawn(move || sender.send(confirmed("Write these changes?", false, &mut Output::new(is_json))));
     answer.await.map_err(CliError::standard_input)?
-}
-
-fn check_conflicts(Written { conflicts, .. }: &Written) -> Result<(), CliError> {
-    if conflicts.count == 0 {
-        return Ok(());
-    }
-    Err(CliError::Usage(format!(
-        "the restore is incomplete: it left {} unchanged that others wrote after the comparison: {conflicts}\nStop the \
-         applications that write them, and run the same command again.",
-        count(conflicts.count, "key")
-    )))
 }

@@ -8,7 +8,7 @@ use std::io::{self, BufReader, BufWriter, Seek, Write};
 use kv_backup::gap::Gap;
 use kv_backup::snapshot::{Snapshot, Stored};
 use kv_cli_runtime::page_file::describe_temporary_error;
-use kv_cli_runtime::{CliError, CliFuture, Name, Progress, key_names};
+use kv_cli_runtime::{CliError, CliFuture, Name, Progress, count, key_names};
 use kv_client::TypedValue;
 use kv_core::database::{DatabaseZero, database_number};
 use kv_core::id::NodeId;
@@ -81,6 +81,10 @@ impl RdbExport<'_> {
                     Ok::<_, CliError>(encoder)
                 };
                 encoder = snapshot.run_slow(encode_page).await??;
+            }
+            if matches!(self.origin, Origin::Backup(_)) && snapshot.expired > 0 {
+                let keys = count(snapshot.expired, "key");
+                progress.note(format_args!("note: leaving out {keys} that expired; a JSON export has them"));
             }
             let (mut content, version) = encoder.finish();
             progress.count_bytes(content.stream_position().map_err(file_error)?);

@@ -102,6 +102,11 @@ impl Action {
 }
 
 impl ClusterClock {
+    /// When the snapshots had been taken.
+    pub fn read_at(&self) -> Instant {
+        self.read_at
+    }
+
     pub fn now_ms(&self) -> u64 {
         self.read_ms + self.read_at.elapsed().as_millis() as u64
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kv_backup::restore::limits::RefusedKeys;
 use kv_backup::restore::size_limit::without_size_limits;
 use kv_backup::retry::with_retries;
-use kv_backup::snapshot::{Decoder, Stored, read_whole};
+use kv_backup::snapshot::Decoder;
 use kv_cli_runtime::{CliError, CliFuture, InFlight, Interrupt, Progress, is_transient, note};
 use kv_client::{AnyValue, Client, ClientError};
 use kv_core::collection::patch::Segment;
@@ -18,10 +18,9 @@ use tokio::task::JoinSet;
 
 use super::plan::{Expected, Step};
 use super::{Action, ClusterClock, Keys, Plan};
-use crate::compare::are_equal;
 use crate::entry::{Entry, from_stored};
 use crate::restorable::keep_storable;
-use crate::writer::write_if;
+use crate::writer::{has_values, write_if};
 
 #[derive(Default)]
 pub struct Written {
@@ -153,8 +152,7 @@ async fn rewind_key(
         return Ok(true);
     }
     // An attempt with an unknown outcome may have succeeded, or the key may have expired in place of its deletion.
-    let current = read_whole(client, &entry.key).await?.map(|values| from_stored(Stored::Values(values)));
-    Ok(current.is_some_and(|current| are_equal(&entry.values, &current, clock.now_ms())))
+    has_values(client, entry, clock.now_ms()).await
 }
 
 /// `None` if the key is known to have changed.
