@@ -268,7 +268,7 @@ async fn a_difference_has_only_the_large_collections_that_changed() {
     assert_eq!(column(&cli_json(&nodes, "backups series"), "kind"), ["full", "differential"]);
 
     let (target, restore) = (Nodes::start_with(1, limits).await, format!("restore {}", backup.display()));
-    assert_reports(&target, &format!("{restore} --bucket default"), false, "too large for the ordinary bucket");
+    assert_reports(&target, &format!("{restore} --bucket default"), false, "too large for an ordinary bucket");
     cli(&target, &restore);
     cli(&target, &format!("{restore} --bucket default --into db1"));
     for mut restored in [kv(&target, 0), kv(&target, 1)] {

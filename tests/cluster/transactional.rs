@@ -215,21 +215,23 @@ async fn a_replica_is_deleted_when_its_group_is_closed_but_not_when_the_ring_los
     cli(&nodes, "bucket set default transactions=true");
     let client = nodes.cluster.patient_client().await;
     client.put("key", "value").await.unwrap();
-    let transactional = paths.map(read);
 
-    for records in [ordinary, transactional] {
-        for (path, mut record) in paths.into_iter().zip(records) {
-            record["epoch"] = read("/kv/ring")["epoch"].take();
-            nodes.prints(&["coord", "set", path, &record.to_string(), "--force"]);
-        }
-        kv_test_support::ring::change(&client, &[1], |_| {}).await;
-        // Closing another group gives the node the time that a deletion takes.
-        let removals = || nodes.cluster.log(1).matches(REMOVED).count();
-        let before = removals();
-        cli(&nodes, "bucket set jobs transactions=true");
-        cli(&nodes, "bucket set jobs transactions=false");
-        until_true("the closed group is removed", async || removals() > before).await;
+    // A recovery returns the records to an earlier state, in a later epoch.
+    let mut epoch = read("/kv/ring")["epoch"].take();
+    epoch["counter"] = (epoch["counter"].as_u64().unwrap() + 1).into();
+    for (path, mut record) in paths.into_iter().zip(ordinary) {
+        record["epoch"] = epoch.clone();
+        nodes.prints(&["coord", "set", path, &record.to_string(), "--force"]);
     }
+    let status = || run(&mut nodes.cli(&["cluster", "status"])).1;
+    until_true("the bucket is held", async || status().contains("bucket shards default --adopt")).await;
+
+    // Closing another group gives the node the time that a deletion takes.
+    cli(&nodes, "bucket set jobs transactions=true");
+    cli(&nodes, "bucket set jobs transactions=false");
+    until_true("the closed group is removed", async || nodes.cluster.log(1).contains(REMOVED)).await;
+    cli(&nodes, "bucket shards default --adopt --yes");
+    until_true("the bucket serves", async || client.get("key").await.is_ok()).await;
     assert_readable(&client, &["key".into()]).await;
 }
 

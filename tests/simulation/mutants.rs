@@ -230,7 +230,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::SplitFlushAll, &[0]),
     (Mutant::RewindBlindly, &[0]),
     (Mutant::SkipReshardTail, &[1]),
-    (Mutant::RetryInChild, &[28]),
+    (Mutant::RetryInChild, &[11]),
     (Mutant::SwapWithoutCheck, &[0]),
     (Mutant::ForgetNewerShards, &[1]),
 ];

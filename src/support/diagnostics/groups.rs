@@ -66,8 +66,13 @@ pub fn advise(group: &GroupReport, all_shards: &[ShardReport], are_all_up: bool,
     let (summary, detail) = match group.leader {
         None => (
             format!("Transactional bucket {bucket} has no leader{place}."),
-            "It needs a majority of its replicas. Start or reconnect their nodes; if they are lost, see \
-             docs/operations/recovery.md.",
+            match are_all_up {
+                true => "It needs a majority of its replicas. All nodes are up, so it may await a recovery step.",
+                false => {
+                    "It needs a majority of its replicas. Start or reconnect their nodes; if they are lost, see \
+                          docs/operations/recovery.md."
+                }
+            },
         ),
         Some(_) if voters < replicas => (
             format!("Transactional bucket {bucket} has only {voters} of {replicas} voters{place}."),

@@ -53,6 +53,8 @@ async fn upgrade_under_load(nodes: &mut Nodes, id: u32) {
     };
     let restart = async {
         upgrade(nodes, id).await;
+        // As the manual requires before the next node stops.
+        nodes.until_healthy().await;
         is_done.set(true);
     };
     tokio::join!(load, restart);

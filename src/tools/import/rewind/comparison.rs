@@ -1,7 +1,6 @@
 //! Finds the keys whose values differ between a backup and a cluster. Both are sorted, so one pass needs no index.
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kv_backup::differential::compare;
@@ -10,23 +9,15 @@ use kv_backup::snapshot::{Decoder, Stored, has_expired};
 use kv_backup::stored::StoredBackup;
 use kv_cli_runtime::{CliError, CliFuture, Progress};
 use kv_client::Client;
-use kv_core::bucket::BucketMap;
 use kv_core::collection::patch::Segment;
 use kv_core::key::Key;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::Keys;
+use super::keys::{Keys, Selection};
 use super::side::{ClusterReader, Side, Source};
 use crate::compare::are_equal;
 use crate::entry::{Value, from_stored};
-
-#[derive(Clone, Default)]
-pub struct Selection {
-    /// `None` for all.
-    pub buckets: Option<BTreeSet<Bytes>>,
-    pub prefix: Bytes,
-}
 
 /// What makes a key equal to the backup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -71,24 +62,6 @@ pub(super) struct Version {
     pub entry: Bytes,
     /// Empty if it is deleted or expired.
     pub values: Vec<Value>,
-}
-
-impl Selection {
-    pub fn has_bucket(&self, bucket: &[u8]) -> bool {
-        self.buckets.as_ref().is_none_or(|buckets| buckets.contains(bucket))
-    }
-
-    pub fn contains(&self, key: &Key) -> bool {
-        key.name.starts_with(&self.prefix) && self.has_bucket(&key.bucket)
-    }
-
-    /// `configured` has the buckets that the gap's backup or cluster names.
-    pub fn is_affected_by(&self, gap: &Gap, configured: &BucketMap) -> bool {
-        match &self.buckets {
-            Some(buckets) => buckets.iter().any(|bucket| gap.affects_bucket(bucket, configured)),
-            None => gap.affects_keys(),
-        }
-    }
 }
 
 impl Action {

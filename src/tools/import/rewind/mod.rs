@@ -5,11 +5,13 @@
 //! that the operator has not been told about.
 
 mod comparison;
+mod keys;
 mod plan;
 mod side;
 mod spool;
 mod write;
 
-pub use comparison::{Action, ClusterClock, Comparison, Selection};
-pub use plan::{Keys, Plan, Target};
+pub use comparison::{Action, ClusterClock, Comparison};
+pub use keys::{Keys, Selection};
+pub use plan::{Plan, Target};
 pub use write::Written;

@@ -1,14 +1,13 @@
 //! The writes that make a cluster equal to a backup.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use bytes::Bytes;
 use kv_backup::gap::describe_gaps;
 use kv_backup::restore::limits::read_limits;
 use kv_backup::restore::refusal;
 use kv_backup::stored::StoredBackup;
-use kv_cli_runtime::{CliError, CliFuture, Interrupt, Name};
+use kv_cli_runtime::{CliError, CliFuture, Interrupt};
 use kv_client::Client;
 use kv_core::bucket::Buckets;
 use kv_core::collection::patch::Segment;
@@ -17,14 +16,12 @@ use kv_core::limits::Limits;
 use kv_core::version::Object;
 use serde::{Deserialize, Serialize};
 
-use super::comparison::{Difference, Version};
+use super::comparison::{Action, ClusterClock, Comparison, Difference, Version};
+use super::keys::{Keys, Selection};
 use super::spool::Spool;
-use super::{Action, ClusterClock, Comparison, Selection};
 use crate::compare::are_equal;
 use crate::entry::{Data, Value};
 use crate::restorable::Rules;
-
-const EXAMPLES_MAX: usize = 5;
 
 pub struct Plan {
     pub(super) steps: Spool<Step>,
@@ -42,13 +39,6 @@ pub struct Target<'a> {
     /// The properties that the buckets will have during the writes.
     pub buckets: Buckets,
     pub drop_siblings: bool,
-}
-
-/// A number of keys, and the first ones.
-#[derive(Default)]
-pub struct Keys {
-    pub count: u64,
-    pub examples: Vec<Key>,
 }
 
 /// A large collection has one step for each segment.
@@ -74,32 +64,6 @@ pub(super) enum Expected {
         written_ms: u64,
         expires_ms: Option<u64>,
     },
-}
-
-impl Keys {
-    pub fn add(&mut self, key: &Key) {
-        self.count += 1;
-        if self.examples.len() < EXAMPLES_MAX {
-            // A clone would keep the key's whole page in memory.
-            self.examples.push(Key::new(key.bucket.to_vec(), key.name.to_vec()));
-        }
-    }
-
-    /// The examples without their bucket.
-    pub fn names(&self) -> String {
-        self.list(|key| Name::new(&key.name[..]).to_string())
-    }
-
-    fn list(&self, show: fn(&Key) -> String) -> String {
-        let more = (self.count > self.examples.len() as u64).then(|| "...".into());
-        Vec::from_iter(self.examples.iter().map(show).chain(more)).join(", ")
-    }
-}
-
-impl fmt::Display for Keys {
-    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        f.write_str(&self.list(Key::to_string))
-    }
 }
 
 impl Plan {

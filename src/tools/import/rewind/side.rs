@@ -14,7 +14,7 @@ use kv_core::key::Key;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::Selection;
+use super::keys::Selection;
 use super::spool::Spool;
 
 pub struct Side {

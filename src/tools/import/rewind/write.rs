@@ -16,8 +16,9 @@ use kv_core::mutant;
 use kv_core::request::Condition;
 use tokio::task::JoinSet;
 
-use super::plan::{Expected, Step};
-use super::{Action, ClusterClock, Keys, Plan};
+use super::comparison::{Action, ClusterClock};
+use super::keys::Keys;
+use super::plan::{Expected, Plan, Step};
 use crate::entry::{Entry, from_stored};
 use crate::restorable::keep_storable;
 use crate::writer::{has_values, write_if};
