@@ -2,6 +2,8 @@
 
 use std::cell::Cell;
 
+use kv::core::id::NodeId;
+use kv::wire::report::{Inspect, Inspection};
 use kv_test_support::cli::{cli, cli_json};
 use kv_test_support::files;
 use kv_test_support::nodes::Nodes;
@@ -41,6 +43,18 @@ async fn upgrade_all(nodes: &mut Nodes) {
     }
 }
 
+/// The next node may stop after this. The health check could still give its verdict from before a restart this fast.
+async fn until_reconnected(nodes: &Nodes) {
+    let client = nodes.cluster.patient_client().await;
+    for id in nodes.cluster.ids() {
+        until_true("the node has all its links", async || match client.inspect(NodeId(id), Inspect::Status).await {
+            Ok(Inspection::Status(status)) => status.peers.iter().all(|peer| peer.up),
+            _ => false,
+        })
+        .await;
+    }
+}
+
 /// Upgrades a node while a client of another one runs transactions, none of which may fail.
 async fn upgrade_under_load(nodes: &mut Nodes, id: u32) {
     let mut redis = nodes.connect(id % 3 + 1).await;
@@ -53,8 +67,7 @@ async fn upgrade_under_load(nodes: &mut Nodes, id: u32) {
     };
     let restart = async {
         upgrade(nodes, id).await;
-        // As the manual requires before the next node stops.
-        nodes.until_healthy().await;
+        until_reconnected(nodes).await;
         is_done.set(true);
     };
     tokio::join!(load, restart);
