@@ -243,7 +243,8 @@ async fn a_collection_of_many_messages_is_restored_atomically() {
     cli(&target, &restore);
     assert!(observe(&target).await == observe(&source).await);
     ask(&target, &["XADD large * f later"]).await;
-    cli(&target, &restore);
+    assert_reports(&target, &restore, false, "default/large");
+    cli(&target, &format!("{restore} --skip-existing"));
     assert_eq!(ask(&target, &["XLEN large"]).await, [(ENTRIES + 1).to_string()]);
 
     // Another version of the key replaces an unfinished one.

@@ -136,6 +136,7 @@ impl Census {
         let before = Vec::from_iter(nodes.iter().map(writes_of));
         let mut lost = BTreeMap::from_iter(before.iter().flat_map(BTreeMap::clone));
         let served = self.serving_groups();
+        let erased = &served.clone().unwrap_or_default() - &self.remaining().groups;
         let result = fault();
         self.note_known_shards(nodes);
         let serving = self.serving_groups();
@@ -149,6 +150,10 @@ impl Census {
             self.removed.borrow_mut().entry(*node).or_default().extend(removed);
         }
         let left = self.remaining();
+        // A snapshot or a cut journal can undo the deletion of a replica, and so bring back a shard that had none.
+        if !left.groups.is_disjoint(&erased) {
+            self.record(Event::StoreReturned);
+        }
         lost.retain(|write, _| !left.writes.contains_key(write));
         let writes = lost.keys().copied().collect();
         lost.retain(|write, group| match group {
@@ -165,7 +170,6 @@ impl Census {
         let mut undone = BTreeSet::new();
         // The snapshots change which groups serve.
         let before = Vec::from_iter(nodes.iter().map(|node| self.contents([self.machines[*node].data()]).writes));
-        let erased = &self.serving_groups().unwrap_or_default() - &self.remaining().groups;
         self.destroy(nodes, || {
             for ((node, snapshot), mut lost) in nodes.iter().zip(snapshots).zip(before) {
                 let machine = &self.machines[*node];
@@ -175,8 +179,7 @@ impl Census {
                 let was_lost = machine.lacks_disk();
                 machine.drive.restore(snapshot);
                 let left = self.contents([machine.data()]);
-                // The snapshot can also bring back a shard that an earlier fault has erased.
-                if (was_lost || !left.groups.is_disjoint(&erased)) && machine.has_joined() {
+                if was_lost && machine.has_joined() {
                     self.record(Event::StoreReturned);
                 }
                 lost.retain(|write, group| group.is_some() && !left.writes.contains_key(write));
