@@ -6,10 +6,11 @@
 //! - the operator accepted the loss of its partition or shard; or
 //! - a replica of its shard returned to a snapshot without it, and status reported an abandoned history.
 //!
-//! A copy that a node discarded or quarantined is no excuse. A delete leaves nothing to search the disks for, so it
-//! must last only if the faults hit fewer stores than its quorum. A forced removal can leave fewer copies than
-//! that, which shows when a fault destroys the last copy of a later acknowledged write to the same bucket. An
-//! abandoned history can also lack a delete from before the snapshot's return.
+//! A copy that a node discarded or quarantined is no excuse, except one that an undeclared snapshot took after its
+//! return. A delete leaves nothing to search the disks for, so it must last only if the faults hit fewer stores than
+//! its quorum. A forced removal can leave fewer copies than that, which shows when a fault destroys the last copy of a
+//! later acknowledged write to the same bucket. An abandoned history can also lack a delete from before the snapshot's
+//! return.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -93,6 +93,8 @@ pub struct Census {
     /// The stores whose copies no longer count, although their disks exist, each with the writes that it had then.
     given_up: RefCell<BTreeMap<StoreId, BTreeSet<WriteId>>>,
     has_rolled_back: Cell<bool>,
+    /// By node, the writes in the last snapshot to which it has returned without a declaration.
+    undeclared: RefCell<BTreeMap<usize, BTreeSet<WriteId>>>,
     /// By node, the writes that faults have removed from its disk. A snapshot also erases the evidence of such a fault.
     removed: RefCell<BTreeMap<usize, BTreeMap<WriteId, Option<GroupId>>>>,
     /// By store and bucket, the most shards that its ring has had at a fault, since the last one that changed its disk.
@@ -108,6 +110,7 @@ impl Census {
             keys: RefCell::default(),
             given_up: RefCell::default(),
             has_rolled_back: Cell::default(),
+            undeclared: RefCell::default(),
             removed: RefCell::default(),
             known_shards: RefCell::default(),
         }
@@ -179,6 +182,9 @@ impl Census {
                 let was_lost = machine.lacks_disk();
                 machine.drive.restore(snapshot);
                 let left = self.contents([machine.data()]);
+                if !is_declared {
+                    self.undeclared.borrow_mut().insert(*node, left.writes.keys().copied().collect());
+                }
                 if was_lost && machine.has_joined() {
                     self.record(Event::StoreReturned);
                 }
@@ -209,6 +215,21 @@ impl Census {
             let mut later = self.contents(drives.filter(|drive| drive.store() == Some(*store))).writes;
             let left = self.remaining();
             later.retain(|write, _| !earlier.contains(write) && !left.writes.contains_key(write));
+            let writes = later.into_keys().collect();
+            self.record(Event::Destroyed { stores: 0, writes, without_replicas: BTreeSet::new() });
+        }
+    }
+
+    /// An undeclared snapshot takes ordinary writes until the cluster quarantines it. Records those that have lost
+    /// their other copies. What the snapshot itself had still counts.
+    pub fn give_up_quarantined_writes(&self) {
+        for (node, earlier) in self.undeclared.borrow().iter() {
+            let Some(old_copy) = self.machines[*node].old_copy() else { continue };
+            let others = self.machines.iter().enumerate().filter(|(other, _)| other != node);
+            let drives = others.map(|(_, machine)| machine.data()).chain([self.machines[*node].drive.clone()]);
+            let elsewhere = self.contents(drives).writes;
+            let mut later = self.contents([old_copy]).writes;
+            later.retain(|write, group| group.is_none() && !earlier.contains(write) && !elsewhere.contains_key(write));
             let writes = later.into_keys().collect();
             self.record(Event::Destroyed { stores: 0, writes, without_replicas: BTreeSet::new() });
         }

@@ -151,6 +151,7 @@ const FAILED_WITH_RESHARDING: &[u64] = &[
     1799426129241, // A node founded a new shard after its swap, and a recovery continued from that empty replica.
     1799427073709, // Likewise, after a forced recovery.
     1799427073753, // The harness did not expect a cut journal to erase a new shard.
+    1799478599958, // The checker required a write whose last copy an undeclared snapshot took before its quarantine.
 ];
 
 /// The parts run in parallel, and in rotation in CI.

@@ -107,6 +107,7 @@ impl Recovery {
     pub fn begin(&self) {
         self.recorder.record(What::Operated("begins the recovery".into()));
         self.census.give_up_later_writes();
+        self.census.give_up_quarantined_writes();
         for machine in &self.machines {
             machine.drive.disk().heal();
             let mut damage = lock(&machine.drive.damage);
