@@ -136,6 +136,7 @@ const ONCE_FAILED: &[u64] = &[
     1799157801643, // The harness counted a forgotten store that had returned from a snapshot as a healthy node.
     1799392103172, // A fast monotonic clock took a hybrid clock ahead of the wall clocks, so an older write won.
     10352,         // A node that had just started moved a key without a lock, as if its peers were older.
+    1799478599958, // The checker required a write whose last copy an undeclared snapshot took before its quarantine.
 ];
 
 /// These failed with `KV_SIM_RESHARD`, and always reshard.
@@ -151,7 +152,6 @@ const FAILED_WITH_RESHARDING: &[u64] = &[
     1799426129241, // A node founded a new shard after its swap, and a recovery continued from that empty replica.
     1799427073709, // Likewise, after a forced recovery.
     1799427073753, // The harness did not expect a cut journal to erase a new shard.
-    1799478599958, // The checker required a write whose last copy an undeclared snapshot took before its quarantine.
 ];
 
 /// The parts run in parallel, and in rotation in CI.
