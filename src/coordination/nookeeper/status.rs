@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_core::recovery::ElectionReport;
+use openraft::error::Fatal;
 use serde::{Deserialize, Serialize};
 
 use super::ask::LeaderClient;
@@ -43,6 +44,18 @@ pub struct SessionStatus {
 }
 
 impl Nookeeper {
+    /// Resolves when a failed read or write has stopped Raft.
+    #[doc(hidden)]
+    pub fn failed(&self) -> impl Future<Output = ()> + use<> {
+        let mut metrics = self.0.raft.metrics();
+        async move {
+            let failed = metrics.wait_for(|metrics| matches!(metrics.running_state, Err(Fatal::StorageError(_))));
+            if failed.await.is_err() {
+                std::future::pending().await
+            }
+        }
+    }
+
     /// `None` if Raft has stopped.
     pub(crate) fn describe_candidacy(&self) -> Option<ElectionReport> {
         if self.0.raft.metrics().borrow().running_state.is_err() || *self.0.stop.borrow() {

@@ -23,10 +23,10 @@ use crate::actors::membership_watcher::{LastKnown, Leave, Listener, MembershipWa
 use crate::actors::ring_manager::{NewMembership, RingManager};
 use crate::clients::access::Guard;
 use crate::cluster::bootstrap::{ClusterMember, Ending, Reception, SharedHome, Thread, lock, refused_for_good};
-use crate::cluster::divergence;
 use crate::cluster::driver::Driver;
 use crate::cluster::lease::Lease;
 use crate::cluster::view::{RingView, SharedRing};
+use crate::cluster::{divergence, full_disk};
 use crate::repair::transfer::{Presence, Watched};
 use crate::runtime::env::Env;
 use crate::runtime::tasks;
@@ -75,6 +75,7 @@ impl ClusterConnection {
             }
         };
         let ring_manager = env.start(0, move |_| RingManager::new(publish, tell));
+        let free_space = lock(&home).free_space();
         let last_known = Arc::new(LocalRingCache { home, thread: member.thread.clone() });
         let saved = last_known.load();
         let known_ring = Mutex::new(saved.as_ref().map(|(known, _)| known.clone()));
@@ -113,11 +114,14 @@ impl ClusterConnection {
         if let Some(nookeeper) = &nookeeper {
             let refused = nookeeper.refused();
             let diverged = nookeeper.diverged();
+            let reserve_bytes = config.node.storage.disk_free_bytes_min;
+            let has_room_again = full_disk::can_be_reopened(nookeeper.failed(), free_space, reserve_bytes);
             tasks::spawn(async move {
                 tokio::select! {
                     biased;
                     ending = refused_for_good(refused) => end_with(&end, ending),
                     () = diverged => end_with(&end, Ending::DIVERGED),
+                    () = has_room_again => end_with(&end, Ending::RoomAgain),
                 }
             });
             let node = config.node.id;

@@ -7,5 +7,6 @@ pub mod bootstrap;
 pub(crate) mod cluster_connection;
 pub(crate) mod divergence;
 pub(crate) mod driver;
+mod full_disk;
 pub mod lease;
 pub mod view;

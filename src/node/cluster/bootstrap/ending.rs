@@ -34,7 +34,7 @@ pub enum Ending {
     /// The node rejoins it and keeps its data.
     #[error("the coordination service {}; this node is rejoining it", describe_recovery(*generation))]
     Recovered { generation: u32 },
-    /// The store became read-only when the disk filled up, and there is free space again.
+    /// The store or the coordination log failed when the disk filled up, and there is free space again.
     #[error("the disk has free space again; this node is restarting to reopen its storage and accept writes")]
     RoomAgain,
     /// The node has handed off all its data and left the ring.
