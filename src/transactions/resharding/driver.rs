@@ -37,12 +37,15 @@ struct Driver {
     phase: ((Epoch, Epoch), Moment),
     /// The steps of each copier, and when they last changed.
     progress: Vec<(Option<u64>, Moment)>,
+    /// Why the last step failed. A node without coordination would otherwise log that at every poll.
+    last_error: Option<String>,
 }
 
 /// `host` is that of the bucket's first shard.
 pub async fn drive(host: Arc<Host>) {
     let mut presence = host.services.presence.clone();
-    let mut driver = Driver { host: host.clone(), phase: (Default::default(), now()), progress: vec![] };
+    let mut driver =
+        Driver { host: host.clone(), phase: (Default::default(), now()), progress: vec![], last_error: None };
     loop {
         presence.mark_unchanged();
         let view = host.node().ring.load_full();
@@ -182,11 +185,15 @@ impl Driver {
         elapsed >= time_min && (is_confirmed || elapsed >= PATIENCE * self.request_timeout())
     }
 
-    async fn take(&self, plan: &Resharding, specs: &[ShardSpec], step: ReshardStep) {
+    async fn take(&mut self, plan: &Resharding, specs: &[ShardSpec], step: ReshardStep) {
         let bucket = self.host.bucket_name();
         let Some(session) = self.host.node().gateway.shared_session().load_full() else { return };
         let count = plan.count;
-        match registry::advance_resharding(&**session, &bucket, specs, plan, &step).await {
+        let result = registry::advance_resharding(&**session, &bucket, specs, plan, &step).await;
+        let error = result.as_ref().err().map(ToString::to_string);
+        let is_repeated = error == self.last_error;
+        self.last_error = error;
+        match result {
             Ok(false) => {}
             Ok(true) => match step {
                 ReshardStep::Seal => log::info!("bucket {bucket}: sealing its shards"),
@@ -195,6 +202,7 @@ impl Driver {
                 ReshardStep::Retire => log::info!("bucket {bucket}: deleting its former shards"),
                 ReshardStep::TurnBack { reason, .. } => log::warn!("bucket {bucket}: it keeps its shards: {reason}"),
             },
+            Err(_) if is_repeated => {}
             Err(error) => log::info!("bucket {bucket}: cannot update its resharding, will retry: {error}"),
         }
     }
