@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use kv::client::Client;
+use kv::core::id::NodeId;
 use kv::storage::disk::free_bytes;
 use kv::storage::fjall::{FjallEngine, Settings};
 use kv::storage::{Batch, Engine, Space};
+use kv::wire::report::{Inspect, Inspection};
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{counter, hints, locate, status};
 use kv_test_support::load::{Load, lost};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::small_disk::SmallDisk;
-use kv_test_support::wait::{until, until_true};
+use kv_test_support::wait::{until, until_ok, until_true};
 use kv_testing::process::Failing;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
@@ -178,6 +181,67 @@ async fn a_node_outlives_a_disk_without_a_byte_left() {
         disk.empty().unwrap();
         until("writes", async || client.put("again", value(1)).await.ok()).await;
     }
+}
+
+/// Fills the disk of node `id`, and makes its coordination log grow until that fails.
+async fn stop_coordination(cluster: &mut Cluster, id: u32, disk: &SmallDisk) {
+    // A store with recent writes would fail too, and that failure alone leads to a restart.
+    cluster.kill(&[id]);
+    disk.fill(0).unwrap();
+    cluster.run(id);
+    let cli = Cli::of(cluster);
+    let data = "x".repeat(100_000);
+    until_true("the coordination log fails", async || {
+        // It fails if this node is asked or leads.
+        cli.run(&["coord", "create", "--sequential", "/filler", &data, "--timeout", "1s"]);
+        cluster.log(id).contains("of the coordination service: when Write")
+    })
+    .await;
+}
+
+async fn await_bucket_change(cli: &Cli, bucket: &str) {
+    until_ok("a bucket can be changed", async || {
+        let (code, _, stderr) = cli.run(&["bucket", "set", bucket, "r=1"]);
+        if code == 0 { Ok(()) } else { Err(stderr) }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_single_node_reopens_its_coordination_log_once_there_is_space() {
+    let Some(disk) = SmallDisk::mount_or_skip() else { return };
+    let (mut cluster, client) = alone_on(&disk).await;
+    client.put(BEFORE, "x").await.unwrap();
+    stop_coordination(&mut cluster, 1, &disk).await;
+    disk.empty().unwrap();
+    await_bucket_change(&Cli::of(&cluster), "later").await;
+    until("a read", async || client.get(BEFORE).await.ok().filter(|read| read.value().is_some())).await;
+}
+
+#[tokio::test]
+async fn commands_avoid_a_node_without_coordination_until_it_has_space() {
+    let Some(disks) = Option::<Vec<_>>::from_iter((0..3).map(|_| SmallDisk::mount_or_skip())) else { return };
+    let paths = (1..).zip(&disks).map(|(id, disk)| (id, disk.path().into())).collect();
+    let mut cluster = Cluster::start_with(Setup { nodes: 3, disks: paths, ..Setup::default() }).await;
+    let client = cluster.patient_client().await;
+    // Among healthy nodes, a client asks the one with the lowest store ID.
+    let statuses = join_all((1..=3).map(|id| status(&client, id))).await;
+    let full = statuses.iter().min_by_key(|status| status.store).unwrap().node.0;
+    let healthy = full % 3 + 1;
+    let disk = &disks[full as usize - 1];
+    stop_coordination(&mut cluster, full, disk).await;
+    for seed in [full, healthy] {
+        await_bucket_change(&Cli { servers: cluster.address(seed).into() }, &format!("through-{seed}")).await;
+    }
+    let epoch = status(&client, healthy).await.epoch;
+    assert!(status(&client, full).await.epoch < epoch);
+
+    disk.empty().unwrap();
+    until_true("the node has the current ring", async || {
+        let report = client.inspect(NodeId(full), Inspect::Status).await;
+        matches!(report, Ok(Inspection::Status(status)) if status.leased && status.epoch >= epoch)
+    })
+    .await;
 }
 
 /// A new node has no data to serve in read-only mode.

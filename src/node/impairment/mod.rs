@@ -49,16 +49,25 @@ impl NodeHandle {
     }
 
     /// The nodes that a client should ask last. A node without a majority cannot judge the others.
+    ///
+    /// One without a coordination session is among them, because it reports an outdated ring and cannot change it.
     pub(crate) fn avoided_nodes(&self) -> Vec<NodeId> {
         if self.is_isolated() || self.is_cut_off() {
             return vec![self.config.node.id];
         }
         let reachable = self.inner.health.load();
-        let is_avoided = |store| {
-            self.inner.impairments.is_avoided(store) || store != self.start.store && !reachable.contains(&store)
-        };
+        let has_lease = self.lease.is_held(self.env.boot_time());
+        let is_disconnected = |store| !reachable.contains(&store) || has_lease && self.inner.store.lacks_session(store);
+        let is_avoided =
+            |store| self.inner.impairments.is_avoided(store) || store != self.start.store && is_disconnected(store);
         let view = self.ring.load();
-        view.ring.members().iter().filter(|member| is_avoided(member.store)).map(|member| member.node).collect()
+        let mut stores = view.ring.members().iter().map(|member| member.store);
+        let defers_to_a_peer = !has_lease && stores.any(|store| store != self.start.store && !is_avoided(store));
+        let members = view.ring.members().iter();
+        members
+            .filter(|member| is_avoided(member.store) || member.store == self.start.store && defers_to_a_peer)
+            .map(|member| member.node)
+            .collect()
     }
 
     pub(crate) fn is_isolated(&self) -> bool {

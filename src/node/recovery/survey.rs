@@ -36,6 +36,11 @@ pub(crate) struct LocalStore {
 }
 
 impl LocalStore {
+    /// Whether `peer` had no coordination session when this node last read the registry.
+    pub fn lacks_session(&self, peer: StoreId) -> bool {
+        self.presence.borrow().as_ref().is_some_and(|presence| !presence.is_live(peer))
+    }
+
     /// Whether the node's ring has come from the coordination service since it started.
     pub fn has_read_registry(&self) -> bool {
         self.presence.borrow().is_some()
