@@ -74,11 +74,15 @@ pub async fn run(client: &Client, recorder: &Recorder, machines: &[Arc<Machine>]
     let machines =
         Vec::from_iter(machines.iter().filter(|machine| machine.is_serving() && is_member(machine)).cloned());
     let Some(majority) = choose_majority(&machines, rng) else { return Ok(()) };
+    let routes = create_buckets(client, rng).await?;
+    // A cluster that has just grown adds voters meanwhile.
+    let majority = Some(majority).filter(|majority| has_most_voters(&machines, majority));
+    let Some(majority) = majority.or_else(|| choose_majority(&machines, rng)) else { return Ok(()) };
     recorder.record(What::Struck(format!("the last phase begins; nodes {majority:?} will be healthy")));
     let phase = Phase {
         client,
         recorder,
-        routes: create_buckets(client, rng).await?,
+        routes,
         machines,
         majority,
         vanished: RefCell::default(),
@@ -103,12 +107,17 @@ fn choose_majority(machines: &[Arc<Machine>], rng: &mut StdRng) -> Option<BTreeS
     let mut majority = BTreeSet::from_iter(nodes.iter().copied());
     for node in leader.filter(|_| rng.random()).into_iter().chain(nodes.choose_multiple(rng, 2).copied()) {
         let rest = &majority - &[node].into();
-        let voters = status.voters.values().filter(|voter| rest.contains(&NodeId(voter.node))).count();
-        if 2 * rest.len() > nodes.len() && 2 * voters > status.voters.len() {
+        if 2 * rest.len() > nodes.len() && has_most_voters(machines, &rest) {
             majority = rest;
         }
     }
     (majority.len() < nodes.len()).then_some(majority)
+}
+
+fn has_most_voters(machines: &[Arc<Machine>], nodes: &BTreeSet<NodeId>) -> bool {
+    let Some(nookeeper) = machines.first().and_then(|machine| machine.nookeeper()) else { return false };
+    let voters = nookeeper.voters();
+    2 * voters.values().filter(|voter| nodes.contains(&NodeId(voter.node))).count() > voters.len()
 }
 
 async fn create_buckets(client: &Client, rng: &mut StdRng) -> Result<ShardRoutes, String> {
