@@ -193,12 +193,12 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::DiscardDamagedReplica, &[106]),
     (Mutant::ReplaceCutStore, &[721]),
     (Mutant::RefuseCutStore, &[355]),
-    (Mutant::TrustCutStore, &[30]),
+    (Mutant::TrustCutStore, &[25]),
     (Mutant::GuardOnlyPartitions, &[382]),
     (Mutant::IgnoreAcceptedLoss, &[46]),
-    (Mutant::IgnoreDivergedShard, &[3002]),
+    (Mutant::IgnoreDivergedShard, &[61, 199]),
     (Mutant::IgnoreDivergedMetadata, &[34, 37]),
-    (Mutant::ReplaceOldCopy, &[3570, 3083, 3770]),
+    (Mutant::ReplaceOldCopy, &[3083, 3770]),
     (Mutant::TrustOneWayLinks, &[79]),
     (Mutant::TrustBreakingLinks, &[103]),
     (Mutant::PopForUnreachableNode, &[3]),
@@ -273,6 +273,14 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
             plan.set_faults(&[Kind::Reboot]);
             plan.temper.pause_max = Duration::from_secs(3);
             plan.temper.forget = None;
+            plan
+        }
+        // Too few of the other plans make a replica diverge.
+        Mutant::IgnoreDivergedShard => {
+            let mut plans =
+                (0..).map(Plan::explore).filter(|plan| plan.temper.faults.contains(&Kind::RestoreAllSnapshots));
+            let mut plan = Plan { has_lasting_faults: false, ..plans.nth(seed as usize).unwrap() };
+            plan.temper.faults.retain(|kind| matches!(kind, Kind::RestoreAllSnapshots | Kind::BucketLeader(_)));
             plan
         }
         _ if is_explored(&mutant) => Plan { has_lasting_faults: LASTING.contains(&mutant), ..Plan::explore(seed) },
