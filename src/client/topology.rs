@@ -111,7 +111,14 @@ impl Topology {
         });
         let refresh_lock = tokio::sync::Mutex::new(());
         let (budget, is_refreshing) = (Budget::default(), AtomicBool::new(false));
-        Ok(Topology { links, budget, state, refresh_lock, is_refreshing })
+        let topology = Topology { links, budget, state, refresh_lock, is_refreshing };
+        // Such a node may have lost the coordination service, and then has an outdated ring.
+        if seed.rank() == Rank::Avoided
+            && let Err(error) = topology.refresh(None, None, deadline).await
+        {
+            log::debug!("cannot refresh the ring: {error}");
+        }
+        Ok(topology)
     }
 
     pub fn settings(&self) -> &Settings {

@@ -235,6 +235,8 @@ async fn commands_avoid_a_node_without_coordination_until_it_has_space() {
     }
     let epoch = status(&client, healthy).await.epoch;
     assert!(status(&client, full).await.epoch < epoch);
+    let through_full = Client::connect([cluster.address(full)]).await.unwrap();
+    assert!(through_full.ring().ring.epoch >= epoch);
 
     disk.empty().unwrap();
     until_true("the node has the current ring", async || {
