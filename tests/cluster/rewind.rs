@@ -207,7 +207,9 @@ async fn the_undo_of_a_rewind_to_another_cluster_names_the_archive_of_the_target
     let place = source.cluster.path("shop").display().to_string();
     let (code, _, notes) = run(&mut target.cli(&["restore", &place, "--at", "latest", "--replace", "--yes"]));
     assert_eq!((code, contents(target, "default")), (0, contents(source, "default")), "{notes}");
-    cli(target, &undo_command(&notes));
+    assert!(notes.contains("from another cluster"), "{notes}");
+    let (code, _, notes) = run(&mut target.cli(&Vec::from_iter(undo_command(&notes).split(' '))));
+    assert!(code == 0 && !notes.contains("from another cluster"), "{notes}");
     assert_eq!(contents(target, "default"), own);
 }
 

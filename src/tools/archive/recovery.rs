@@ -165,7 +165,8 @@ impl Recovery<'_> {
             (Some(Moment::Now), _) if self.before_flush => Ok((self.era, None)),
             (Some(Moment::Now), Some(present_ms)) => Ok((Some(last.number), Some(present_ms))),
             (Some(Moment::Now), None) => Err(self.place.error(format!(
-                "now is outside the recovery window, because no archiver extends it. {}; pass --at latest for that",
+                "now is outside the recovery window, because its archiver has stopped or cannot advance. {}; pass \
+                 --at latest for that",
                 last.window(self.bucket).describe_nearest(u64::MAX)
             ))),
             (Some(Moment::At(time_ms)), _) => Ok((self.era, Some(time_ms))),

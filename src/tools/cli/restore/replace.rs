@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use kv_admin::EvictionCheck;
+use kv_admin::{EvictionCheck, Tree};
 use kv_archive::recovery::Recovered;
 use kv_archive::time::format_ms;
 use kv_backup::gap::describe_gaps;
@@ -10,6 +10,7 @@ use kv_backup::restore::refusal;
 use kv_backup::stored::StoredBackup;
 use kv_cli_runtime::{CliError, Exit, Interrupt, Name, count, note};
 use kv_client::Client;
+use kv_coordination::registry::{CLUSTER, ClusterRecord};
 use kv_core::bucket::Buckets;
 use kv_core::database::DatabaseZero;
 use kv_core::key::Key;
@@ -40,6 +41,7 @@ impl Restore {
         let client = connection.connect(None).await?;
         note_if_mistaken(&client, self.bucket.as_ref()).await;
         check_describes(backup, &selection, recovered.is_some(), &client)?;
+        note_if_foreign(backup, &client).await;
         let mut interrupt = Interrupt::listen()?;
         let metadata = if self.data_only { None } else { backup.metadata().await? };
         let is_whole = self.bucket.is_none() && self.prefix.is_none() && !self.time.before_flush;
@@ -173,6 +175,15 @@ fn check_describes(
         ));
     }
     Ok(())
+}
+
+/// That is allowed, but a mistyped place or server would otherwise look like an ordinary rewind.
+async fn note_if_foreign(backup: &StoredBackup, client: &Client) {
+    // Rewinding a bucket needs neither the coordination service nor the permission to read it.
+    let cluster = Tree { client, sync: false }.read::<ClusterRecord>(CLUSTER).await.ok().flatten();
+    if cluster.is_some_and(|cluster| cluster.value.id != backup.manifest.cluster_id) {
+        note("warning: the backup is from another cluster; its keys will replace those of this one");
+    }
 }
 
 fn summarize(plan: &Plan, output: &mut Output) {
