@@ -2,7 +2,8 @@
 //!
 //! The leader takes one step at a time, each of which leaves a live majority of voters. It adds missing stores as
 //! learners, promotes learners that have caught up, demotes surplus voters, and finally removes departed stores. A
-//! voter stays until its replacement has been promoted.
+//! voter stays until its replacement has caught up. They then swap in one step: a set with both, of which the old one
+//! may be dead, would have no majority if the new one failed too.
 //!
 //! A voter change takes two log entries (joint consensus). If a leader change or timeout interrupts it, the current
 //! leader finishes it first.
@@ -29,6 +30,12 @@ enum Step {
     /// Updates an address.
     Move(RaftId, Endpoint),
     Promote(RaftId),
+    /// Promotes `new` and demotes `old`, which gives `voters`.
+    Replace {
+        old: RaftId,
+        new: RaftId,
+        voters: BTreeSet<RaftId>,
+    },
     Demote(RaftId),
     Remove(RaftId),
     /// Leaves joint consensus.
@@ -41,6 +48,7 @@ impl fmt::Display for Step {
             Step::Add(id, at) => write!(f, "add node {} at {} as learner {id}", at.node, at.address),
             Step::Move(id, at) => write!(f, "update {id} to node {} at {}", at.node, at.address),
             Step::Promote(id) => write!(f, "promote {id} to voter"),
+            Step::Replace { old, new, .. } => write!(f, "promote {new} to voter in place of {old}"),
             Step::Demote(id) => write!(f, "demote {id} to learner"),
             Step::Remove(id) => write!(f, "remove {id}"),
             Step::Finish => f.write_str("leave joint consensus"),
@@ -90,18 +98,27 @@ impl CurrentMembership<'_> {
         let next = wanted.difference(&self.voters).find(ready)?;
         let mut after = self.voters.clone();
         after.insert(*next);
-        self.is_safe(&after).then_some(Step::Promote(*next))
+        let Some(old) = self.surplus(&after, wanted).filter(|old| *old != self.leader) else {
+            return self.is_safe(&after).then_some(Step::Promote(*next));
+        };
+        after.remove(&old);
+        self.is_safe(&after).then_some(Step::Replace { old, new: *next, voters: after })
     }
 
     fn demote(&self, wanted: &BTreeSet<RaftId>) -> Option<Step> {
-        if self.voters.len() <= wanted.len() || wanted.is_empty() {
+        let next = self.surplus(&self.voters, wanted)?;
+        let mut after = self.voters.clone();
+        after.remove(&next);
+        self.is_safe(&after).then_some(Step::Demote(next))
+    }
+
+    /// The next of `voters` to demote, if they are too many.
+    fn surplus(&self, voters: &BTreeSet<RaftId>, wanted: &BTreeSet<RaftId>) -> Option<RaftId> {
+        if voters.len() <= wanted.len() || wanted.is_empty() {
             return None;
         }
         // Dead voters first, since they only weaken the majority; the leader last, since it drives the change.
-        let next = self.voters.difference(wanted).min_by_key(|id| (**id == self.leader, (self.is_live)(**id)))?;
-        let mut after = self.voters.clone();
-        after.remove(next);
-        self.is_safe(&after).then_some(Step::Demote(*next))
+        voters.difference(wanted).copied().min_by_key(|id| (*id == self.leader, (self.is_live)(*id)))
     }
 
     /// Whether a majority of `voters` is live.
@@ -171,6 +188,7 @@ fn change(step: Step) -> ChangeMembers<RaftId, Endpoint> {
         // is harmless.
         Step::Move(id, endpoint) => ChangeMembers::SetNodes(BTreeMap::from([(id, endpoint)])),
         Step::Promote(id) => ChangeMembers::AddVoterIds(BTreeSet::from([id])),
+        Step::Replace { voters, .. } => ChangeMembers::ReplaceAllVoters(voters),
         Step::Demote(id) => ChangeMembers::RemoveVoters(BTreeSet::from([id])),
         Step::Remove(id) => ChangeMembers::RemoveNodes(BTreeSet::from([id])),
         // An empty change commits the newer voter set.
@@ -243,6 +261,10 @@ mod tests {
                     voting.insert(id);
                     format!("promote {}", id.store.0)
                 }
+                Step::Replace { old, new, voters } => {
+                    voting = voters;
+                    format!("replace {} by {}", old.store.0, new.store.0)
+                }
                 Step::Demote(id) => {
                     voting.remove(&id);
                     format!("demote {}", id.store.0)
@@ -264,7 +286,7 @@ mod tests {
     #[test]
     fn a_dead_voter_is_replaced() {
         let (made, voters) = steps(1, &[1, 2, 3], &[], &[3], &desired(&[1, 2, 4], &[1, 2, 4]));
-        assert_eq!(made, ["add 4", "promote 4", "demote 3", "remove 3"]);
+        assert_eq!(made, ["add 4", "replace 3 by 4", "remove 3"]);
         assert_eq!(voters, [1, 2, 4]);
     }
 
@@ -277,7 +299,7 @@ mod tests {
     #[test]
     fn joint_consensus_is_finished_first() {
         let (made, voters) = steps_after(true, 1, &[1, 2, 3], &[], &[3], &desired(&[1, 2, 4], &[1, 2, 4]));
-        assert_eq!(made, ["finish", "add 4", "promote 4", "demote 3", "remove 3"]);
+        assert_eq!(made, ["finish", "add 4", "replace 3 by 4", "remove 3"]);
         assert_eq!(voters, [1, 2, 4]);
         assert_eq!(steps_after(true, 1, &[1, 2, 3], &[], &[], &Roster::default()).0, ["finish"]);
     }
@@ -295,7 +317,7 @@ mod tests {
     #[test]
     fn the_leader_goes_last() {
         let (made, voters) = steps(1, &[1, 2, 3], &[4, 5], &[], &desired(&[4, 5, 3], &[3, 4, 5]));
-        assert_eq!(made, ["promote 4", "promote 5", "demote 2", "demote 1", "remove 1", "remove 2"]);
+        assert_eq!(made, ["replace 2 by 4", "promote 5", "demote 1", "remove 1", "remove 2"]);
         assert_eq!(voters, [3, 4, 5]);
     }
 
