@@ -334,7 +334,10 @@ async fn a_store_with_bad_sectors_is_rebuilt() {
     };
     tokio::time::timeout(Duration::from_secs(120), confirmation).await.expect("a minute of errors is damage");
     until_true("the store is quarantined", async || is_quarantined(&nodes, 3)).await;
+    // The node exits if it opens its new store before the disk works again.
+    nodes.cluster.kill(&[3]);
     nodes.cluster.heal_disk(3).unwrap();
+    nodes.cluster.run(3);
     until_readable(&nodes, 3, 1).await;
     nodes.connect(1).await.expect("SELECT 2; GET lone", "value").await;
 }
