@@ -4,6 +4,7 @@ mod access;
 mod cache;
 mod copies;
 mod dumps;
+mod migration;
 mod operations;
 mod rehearsal;
 mod shortcuts;
@@ -121,13 +122,13 @@ async fn info(redis: &mut Redis) -> BTreeMap<String, String> {
     fields.map(|(name, value)| (name.into(), value.into())).collect()
 }
 
-/// Starts three nodes, and returns them with their options. Only the first start of the first has `first_options`.
-async fn grow(options: &str, first_options: &str) -> ([Server; 3], [String; 3]) {
+/// Starts three nodes, and returns them with their options.
+async fn grow(options: &str) -> ([Server; 3], [String; 3]) {
     let mut servers = [Server::new(), Server::new(), Server::new()];
     let native = free_addresses(3).unwrap();
     let joining =
         [0, 1, 2].map(|index| format!("{options} --kv-listen {} --kv-join {}", native[index], native.join(" ")));
-    servers[0].start(&format!("{options} {first_options} --kv-listen {}", native[0])).await;
+    servers[0].start(&format!("{options} --kv-listen {}", native[0])).await;
     for index in [1, 2] {
         servers[index].copy_certificates(&servers[0]);
         servers[index].start(&joining[index]).await;
@@ -270,7 +271,7 @@ async fn one_node_grows_to_three() {
 
 #[tokio::test]
 async fn the_first_node_starts_no_second_cluster_after_losing_its_disk() {
-    let (mut servers, restarts) = grow("", "").await;
+    let (mut servers, restarts) = grow("").await;
     let (without_join, _) = restarts[0].split_once("--kv-join").unwrap();
     Redis::connect(&servers[0].address).await.expect("SET balance 100", "OK").await;
     servers[0].process = None;

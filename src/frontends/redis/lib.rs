@@ -41,12 +41,12 @@ mod session;
 mod store;
 mod table;
 
-pub use commands::config::{follow_bucket_change, set_all_notifications, set_notifications};
+pub use commands::config::{follow_bucket_change, set_all_notifications};
 pub use commands::server::REDIS_VERSION;
 pub use execution::check_operation;
 pub use execution::ordinary::interpreter::interpret;
 pub use execution::transactional::leader::STEPS;
 pub use execution::transactional::replay::{can_replay, replay};
-pub use store::standalone::{Behavior, Standalone};
+pub use store::standalone::Standalone;
 pub use store::{acl, memory, persistence};
 pub use table::{capabilities, is_known as is_known_in_rules};

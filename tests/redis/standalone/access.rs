@@ -157,7 +157,7 @@ async fn without_the_directive_a_restart_undoes_config_set_requirepass_but_no_ru
 #[tokio::test]
 async fn a_restart_in_a_cluster_undoes_no_revocation() {
     let options = "--databases 1 --requirepass first --user old on nopass --user app on >leaked";
-    let (mut servers, restarts) = grow(options, "").await;
+    let (mut servers, restarts) = grow(options).await;
     let mut redis = Redis::connect(&servers[0].address).await;
     redis.expect("AUTH first; ACL DELUSER old; ACL SETUSER app resetpass >new", "OK").await;
     redis.expect("CONFIG SET requirepass second", "OK").await;

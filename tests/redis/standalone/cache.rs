@@ -71,7 +71,7 @@ async fn a_changed_policy_never_applies_to_the_limit_of_config_set() {
 
 #[tokio::test]
 async fn in_a_cluster_one_restart_ends_evictions_and_all_undo_the_rest() {
-    let (mut servers, restarts) = grow("--maxmemory 1000000", "").await;
+    let (mut servers, restarts) = grow("--maxmemory 1000000").await;
     let experiment = "CONFIG SET maxmemory 2000000 maxmemory-policy allkeys-lru notify-keyspace-events Ex";
     Redis::connect(&servers[0].address).await.expect(experiment, "OK").await;
     let partly = described(2_000_000, "noeviction", "xE");
@@ -282,7 +282,7 @@ async fn tracking_covers_a_database_that_is_created_later() {
 
 #[tokio::test]
 async fn three_nodes_share_the_limit_and_create_databases_while_one_is_down() {
-    let (mut servers, _) = grow(&format!("--maxmemory {LIMIT} --maxmemory-policy allkeys-lru"), "").await;
+    let (mut servers, _) = grow(&format!("--maxmemory {LIMIT} --maxmemory-policy allkeys-lru")).await;
     for (database, server) in (1..).zip(&servers) {
         let mut redis = Redis::connect(&server.address).await;
         redis.expect(&format!("SELECT {database}; GET page:0"), "nil").await;
@@ -296,57 +296,6 @@ async fn three_nodes_share_the_limit_and_create_databases_while_one_is_down() {
     servers[2].process = None;
     until_true("the database is created", async || redis.last_reply("SELECT 9; SET a 1").await == "OK").await;
     Redis::connect(&servers[1].address).await.expect("SELECT 9; GET a", "1").await;
-}
-
-#[tokio::test]
-async fn a_new_node_keeps_the_separate_limits_of_an_older_cluster() {
-    let options = "--databases 2 --maxmemory 10kb --maxmemory-policy volatile-lru";
-    let (mut servers, restarts) = grow(options, "--kv-behavior 0.1.6").await;
-    let mut redis = Redis::connect(&servers[2].address).await;
-    redis.expect("SETRANGE a 20000 x; SET b 1", "-OOM").await;
-    redis.expect("SELECT 1; SET b 1", "OK").await;
-    redis.expect("CONFIG GET maxmemory-policy", "[maxmemory-policy, volatile-ttl]").await;
-    redis.expect("CONFIG SET maxmemory 10kb maxmemory-policy volatile-lru", "OK").await;
-    redis.expect("CONFIG SET maxmemory 20kb", "-ERR").await;
-
-    // After a switch, the first restart of another node leaves the shared limit as it is.
-    let mut redis = servers[0].start(&format!("{} --kv-behavior redis", restarts[0])).await;
-    redis.expect("CONFIG SET maxmemory 1mb", "OK").await;
-    let mut restarted = servers[1].start(&restarts[1]).await;
-    for redis in [&mut restarted, &mut redis] {
-        until_true("the limit is unchanged", async || info_number(redis, "maxmemory").await == 1 << 20).await;
-    }
-}
-
-#[tokio::test]
-async fn a_directive_switches_between_separate_limits_and_a_shared_one() {
-    let mut server = Server::new();
-    let options = "--databases 2 --maxmemory-policy allkeys-lru --maxmemory";
-    let mut redis = server.start(&format!("{options} 10kb --kv-behavior 0.1.6")).await;
-    redis.expect("SETRANGE a 8000 x; SELECT 1; SETRANGE a 8000 x", "8001").await;
-    server.start(&format!("{options} 10kb")).await;
-    assert_no_limit_warnings(&server);
-    server.admin("write a 1 --bucket db5").unwrap();
-    server.process = None;
-
-    for (more, reason) in [
-        ("10kb --databases 1025", "kv-behavior redis"),
-        ("10kb --kv-behavior redis", "All keys have been kept"),
-        ("20kb --kv-behavior redis --databases 8", "'db5' cannot become transactional"),
-    ] {
-        let refusal = server.refusal(&format!("{options} {more}")).await + &server.log();
-        assert_contains(&refusal, &[reason]);
-        assert!(!refusal.contains("kv-server rescue"), "{refusal}");
-    }
-    server.start(&format!("{options} 10kb")).await.expect("EXISTS a; SELECT 1; EXISTS a", "1").await;
-    let mut redis = server.start(&format!("{options} 20kb --kv-behavior redis --databases 5")).await;
-    assert!(info_number(&mut redis, "used_memory").await > 16_000);
-    redis.expect("SELECT 4; EVAL \"return redis.call('mset', 'a', 1, 'b', 2)\" 0", "OK").await;
-    assert_no_limit_warnings(&server);
-
-    let mut redis = server.start(&format!("{options} 10kb --kv-behavior 0.1.6")).await;
-    assert!(info_number(&mut redis, "used_memory").await < 9000);
-    redis.expect("EXISTS a", "1").await;
 }
 
 #[tokio::test]

@@ -255,16 +255,6 @@ async fn a_dump_outlives_a_loss_of_its_functions() {
 }
 
 #[tokio::test]
-async fn a_missing_record_of_the_behavior_does_not_end_the_saves() {
-    let mut server = Server::new();
-    server.start(OPTIONS).await;
-    assert!(server.shut_down("SHUTDOWN SAVE").await);
-    fs::remove_file(server.path("dump.kv/behavior")).unwrap();
-    assert_contains(&server.refusal(OPTIONS).await, &["missing", "kv-behavior redis"]);
-    server.start(&format!("{OPTIONS} --kv-behavior redis")).await.expect("SAVE", "OK").await;
-}
-
-#[tokio::test]
 async fn a_restore_beyond_maxmemory_can_be_undone() {
     let mut source = Server::new();
     source.start(OPTIONS).await.expect("SETRANGE large 20000 x; SAVE", "OK").await;
@@ -276,22 +266,6 @@ async fn a_restore_beyond_maxmemory_can_be_undone() {
     assert_contains(&server.refusal(options).await, &["Raise maxmemory", "earlier data"]);
     fs::remove_file(server.path("dump.rdb")).unwrap();
     server.start(options).await.expect("KEYS *", "[own]").await;
-}
-
-#[tokio::test]
-async fn a_directory_of_the_last_release_keeps_its_dump_until_it_is_switched() {
-    let mut server = Server::new();
-    server.start(OPTIONS).await.expect("SET a old; SAVE; SET a new", "OK").await;
-    server.process = None;
-    let old = fs::read(server.path("dump.rdb")).unwrap();
-    for file in ["dump.kv/behavior", "dump.kv/dumps.json"] {
-        fs::remove_file(server.path(file)).unwrap();
-    }
-    assert_contains(&server.start(OPTIONS).await.ask("SAVE").await, &["kv-behavior redis"]);
-    assert!(server.shut_down("SHUTDOWN").await);
-    assert_eq!(fs::read(server.path("dump.rdb")).unwrap(), old);
-    server.start("--databases 2 --kv-behavior redis").await.expect("SAVE; GET a", "new").await;
-    assert_eq!(fs::read(server.path("dump.rdb.before-kv")).unwrap(), old);
 }
 
 #[tokio::test]

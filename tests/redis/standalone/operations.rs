@@ -70,17 +70,6 @@ async fn a_single_node_looks_like_one_server() {
 }
 
 #[tokio::test]
-async fn a_directory_of_the_previous_release_keeps_its_clients() {
-    let mut server = Server::new();
-    server.start("--databases 1").await;
-    fs::remove_file(server.path("dump.kv/behavior")).unwrap();
-    assert_contains(&server.start("--databases 1").await.last_reply("CLUSTER INFO").await, &["cluster_state"]);
-    for options in ["--databases 1 --kv-behavior redis", "--databases 1"] {
-        server.start(options).await.expect("CLUSTER INFO", "-ERR").await;
-    }
-}
-
-#[tokio::test]
 async fn writes_need_the_configured_replicas() {
     let mut server = Server::new();
     let mut redis = server.start("--databases 1 --min-replicas-to-write 1").await;

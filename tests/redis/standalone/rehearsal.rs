@@ -279,7 +279,6 @@ async fn a_single_node_of_the_previous_release_is_upgraded_under_load() {
     // docs/operations/compatibility.md
     server.program = None;
     application.work_during(server.restart(OPTIONS)).await;
-    application.work_during(server.restart(&format!("{OPTIONS} --kv-behavior redis"))).await;
     application.ask("SAVE").await;
     assert!(server.path("dump.rdb").exists());
     application.assert_each_job_ran_once().await;

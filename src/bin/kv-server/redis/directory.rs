@@ -6,7 +6,7 @@
 //! | `data.store.toml` | the node's record of the store that belongs there |
 //! | `certs` | a CA and certificates, as from `kv-cli certs` |
 //! | `node.toml`, `cluster.toml` | written at each start, also for `kv-cli --config` and `kv-server salvage` |
-//! | `behavior` | the last value of `kv-behavior`; release 0.1.6 did not write it |
+//! | `behavior` | `redis`, unless the files of Redis are still those that release 0.1.6 never updated |
 //! | `dumps.json` | the dumps and AOFs that the store has loaded or written |
 //! | `loading` | exists from before a new store starts until its dump is loaded |
 //! | `replaced`, `replaced.2`, ... | the stores that a later load has replaced |
@@ -22,17 +22,16 @@ use std::path::{self, Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kv_config::{Loader, Overrides, Settings, StartMode};
-use kv_redis::Behavior;
 use kv_wire::tls::{Authority, Holder};
 use tempfile::{NamedTempFile, TempDir};
 use toml::toml;
 
-use super::options::{BEHAVIORS, Options, choose};
-use super::persistence::record::has_saved;
+use super::options::Options;
 use super::{Result, in_file, memory};
 
 pub const STORE_RECORD: &str = "data.store.toml";
 pub const BEHAVIOR: &str = "behavior";
+const MIGRATED: &str = "redis";
 const CLUSTER: &str = "redis";
 /// The certificates must work unattended for as long as the data exists.
 const VALIDITY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
@@ -79,29 +78,13 @@ impl Directory {
         self.scratch.is_some()
     }
 
-    /// A new directory records the result at once, because a store without that record is from release 0.1.6.
-    pub fn behavior(&self, requested: Option<Behavior>) -> Result<Behavior> {
-        let is_new = !self.has_store()? && self.read(STORE_RECORD)?.is_none();
-        let behavior = match (requested, self.read(BEHAVIOR)?) {
-            (Some(requested), _) => requested,
-            (None, Some(text)) => choose(text.trim(), &BEHAVIORS)
-                .map_err(|_| in_file(&self.path.join(BEHAVIOR))("it is damaged; start once with kv-behavior"))?,
-            (None, None) if is_new => Behavior::Redis,
-            (None, None) if has_saved(self) => {
-                return Err(in_file(&self.path.join(BEHAVIOR))("it is missing; start once with `kv-behavior redis`"));
-            }
-            (None, None) => Behavior::Released,
-        };
-        if is_new {
-            self.record_behavior(behavior)?;
-        }
-        Ok(behavior)
+    /// False for a directory of release 0.1.6, also if 0.1.7 has used it without writing dumps.
+    pub fn is_migrated(&self) -> Result<bool> {
+        Ok(self.read(BEHAVIOR)?.is_some_and(|text| text.trim() == MIGRATED))
     }
 
-    /// Makes it apply to later starts without `kv-behavior`.
-    pub fn record_behavior(&self, behavior: Behavior) -> Result<()> {
-        let mut names = BEHAVIORS.iter().filter(|(_, known)| *known == behavior);
-        names.try_for_each(|(name, _)| self.write(BEHAVIOR, name))
+    pub fn mark_as_migrated(&self) -> Result<()> {
+        self.write(BEHAVIOR, MIGRATED)
     }
 
     pub fn data(&self) -> PathBuf {

@@ -9,11 +9,10 @@ use std::{fs, io};
 
 use kv_client::Builder;
 use kv_node::NodeHandle;
-use kv_redis::Behavior;
 
 use super::directory::{Directory, STORE_RECORD, sync};
 use super::options::Options;
-use super::persistence::files::{Files, OUTDATED, unused_name, with_suffix};
+use super::persistence::files::{Files, KEPT, OUTDATED, exists, unused_name, with_suffix};
 use super::persistence::load::Source;
 use super::persistence::record::{Fingerprint, KnownFile, RECORD, Record};
 use super::persistence::saver::Saver;
@@ -56,13 +55,16 @@ pub fn find(options: &Options, directory: &Directory) -> Result<Dump> {
         undo_partial_load(directory, replaced.trim())?;
     }
     let had_store = directory.read(STORE_RECORD)?.is_some();
+    if !had_store && !directory.has_store()? {
+        directory.mark_as_migrated()?;
+    }
     let exists = fs::exists(&data).map_err(in_file(&data))?;
     // The directory may have been created or mounted before the first start.
     let has_data = exists && (had_store || !entries(&data).map_err(in_file(&data))?.is_empty());
     let has_lost_data = !exists && had_store;
     let files = Files::of(options);
     if has_lost_data && options.join.is_empty() && !options.has_new_disk {
-        let advice = dump_advice(options, directory, &files);
+        let advice = if directory.is_migrated()? { dump_advice(directory, &files) } else { String::new() };
         return Err(in_file(&data)(format!(
             "this node's data is missing. Put it back, or add --new-disk to start without it{advice}"
         )));
@@ -71,16 +73,45 @@ pub fn find(options: &Options, directory: &Directory) -> Result<Dump> {
     if !has_data && !has_lost_data && !options.has_new_disk && options.join.is_empty() {
         return first_start(options, directory, &files);
     }
-    let ignored = || if files.dump.exists() { Dump::Ignored(files.dump.clone()) } else { Dump::Absent };
-    if options.behavior == Behavior::Released {
-        return Ok(ignored());
+    if !directory.is_migrated()? {
+        return Ok(Dump::Absent);
     }
     let record = if has_data { Record::read(directory)? } else { None };
     if let Some(record) = record {
         return later_start(options, directory, &files, record);
     }
     record_as_outdated(directory, &files)?;
-    Ok(ignored())
+    Ok(if files.dump.exists() { Dump::Ignored(files.dump) } else { Dump::Absent })
+}
+
+/// Release 0.1.6 never updated the files of Redis. They move aside, so that no backup job and no Redis gets old data.
+/// Call it once the start can no longer be refused.
+pub fn migrate(options: &Options, directory: &Directory) -> Result<()> {
+    if directory.is_migrated()? {
+        return Ok(());
+    }
+    let files = Files::of(options);
+    if let Err(error) = move_outdated_aside(&files, options.persistence.is_aof_enabled) {
+        log::warn!("the files of Redis have old data until the next save: {error}");
+    }
+    // After a kill, a start would take a file that an old record lacks for a restore.
+    directory.remove(RECORD)?;
+    directory.mark_as_migrated()?;
+    record_as_outdated(directory, &files)
+}
+
+fn move_outdated_aside(files: &Files, with_aof: bool) -> Result<()> {
+    for path in [Some(&files.dump), with_aof.then_some(&files.single_aof)].into_iter().flatten() {
+        if exists(path)? {
+            let kept = unused_name(path, KEPT);
+            fs::rename(path, &kept).map_err(in_file(path))?;
+            log::warn!("release 0.1.6 did not update {}, so it was moved to {}", path.display(), kept.display());
+        }
+    }
+    if with_aof {
+        files.move_aof_parts_aside()?;
+    }
+    files.sync()
 }
 
 /// For files that are older than the store's data. The first save keeps them under another name.
@@ -91,13 +122,10 @@ fn record_as_outdated(directory: &Directory, files: &Files) -> Result<()> {
 }
 
 /// How to replace a lost store by its last dump, if there is one.
-fn dump_advice(options: &Options, directory: &Directory, files: &Files) -> String {
+fn dump_advice(directory: &Directory, files: &Files) -> String {
     let store = directory.path.display();
     let outdated = with_suffix(&files.dump, OUTDATED);
-    if options.behavior == Behavior::Released {
-        // Its dump is from before the first start of KV.
-        String::new()
-    } else if files.dump.exists() {
+    if files.dump.exists() {
         format!(". To load the last dump instead, move {store} away")
     } else if outdated.exists() {
         let dump = files.dump.display();

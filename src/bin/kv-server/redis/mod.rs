@@ -58,7 +58,6 @@ Options of KV:
   --kv-listen HOST:PORT   The port for kv-cli and other nodes [default: a free local port]
   --kv-join HOST:PORT...  Join the cluster of these nodes
   --kv-set KEY VALUE      Set any key of a node file, such as storage.memory_bytes
-  --kv-behavior redis     Make a directory of release 0.1.6 save dumps and apply maxmemory as Redis does
   --new-disk              Start empty although the node's data is lost
 
 Exit codes: 0 after SHUTDOWN or SIGTERM, 2 for an invalid configuration, and 1 for other failures.";
@@ -112,7 +111,6 @@ fn start(mut options: Options) -> Result<ExitCode> {
     let listeners = Listeners::bind(&options)?;
     let directory = Directory::lock(&options)?;
     let with_advice = |error: String| rescue::with_advice(&error, &directory.data());
-    options.behavior = directory.behavior(options.requested_behavior).map_err(with_advice)?;
     let dump = dump::prepare(&options, &directory).map_err(with_advice)?;
     // The default is often small, or in memory.
     _ = tempfile::env::override_temp_dir(&directory.path);

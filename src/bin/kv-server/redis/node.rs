@@ -1,5 +1,6 @@
 //! Runs the node, and admits Redis clients once its databases are prepared.
 
+use std::convert::Infallible;
 use std::io;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +14,7 @@ use kv_listener::Frontend;
 use kv_node::NodeHandle;
 use kv_node::runtime::tasks;
 use kv_node::stats::workload::ENTRIES_MAX;
-use kv_redis::{Behavior, Standalone};
+use kv_redis::Standalone;
 use kv_termination::signals;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -65,9 +66,6 @@ pub fn run(mut settings: Settings, mut dump: Dump, parts: Parts) -> ExitCode {
     } else {
         log::info!("kv-server {} keeps its data in {}", env!("CARGO_PKG_VERSION"), parts.directory.path.display());
     }
-    if options.behavior == Behavior::Released {
-        log::info!("this directory keeps the behavior of release 0.1.6; `kv-behavior redis` switches it");
-    }
     if !options.without_effect.is_empty() {
         log::warn!("these directives have no effect: {}", Vec::from_iter(options.without_effect.clone()).join(", "));
     }
@@ -104,8 +102,7 @@ pub fn run(mut settings: Settings, mut dump: Dump, parts: Parts) -> ExitCode {
 fn run_node(settings: Settings, dump: Dump, parts: &Arc<Parts>) -> Result<bool> {
     let options = &parts.options;
     let standalone = Standalone {
-        behavior: options.behavior,
-        hides_cluster: options.behavior == Behavior::Redis && !options.expects_cluster(),
+        hides_cluster: !options.expects_cluster(),
         replicas_min: options.replicas_min.into(),
         access: access::settings(options, &parts.directory),
         persistence: persistence::settings(options, &parts.directory),
@@ -200,7 +197,7 @@ impl Server {
         prepared: &watch::Sender<Option<NodeHandle>>,
         clients: &watch::Sender<bool>,
     ) -> Result<()> {
-        let Parts { directory, process, .. } = &*self.parts;
+        let Parts { options, directory, process, .. } = &*self.parts;
         let Ok(Some(node)) = started.wait_for(Option::is_some).await.map(|node| node.clone()) else {
             return std::future::pending().await;
         };
@@ -211,8 +208,8 @@ impl Server {
             return Ok(());
         }
         let client = admin_client(&node).tls(directory.admin_certificate());
-        self.configure(&node, &client).await?;
-        let saver = self.saver(&node, client);
+        let is_migrated = self.configure(&node, &client).await?;
+        let saver = self.saver(&node, client.clone());
         saver.resume()?;
         if let Err(error) = saver.check_for_loss().await {
             log::error!("cannot compare the store with its last dump: {error}");
@@ -227,11 +224,18 @@ impl Server {
             clients.send_replace(true);
             timeout(Duration::from_millis(node.config.node.timing.drain_timeout_ms), clients.closed()).await.is_ok()
         };
+        let migrate = async {
+            if !is_migrated {
+                databases::migrate_cluster(options, directory, &node, &client).await;
+            }
+            std::future::pending::<Infallible>().await
+        };
         // A client may be waiting for its `SAVE`.
         let are_clients_gone = tokio::select! {
             biased;
             are_gone = close_clients => are_gone,
             never = saver.serve() => match never {},
+            never = migrate => match never {},
         };
         process.report_slow_step(Some("Saving the dump".into()));
         let result = saver.finish(are_clients_gone).await;
@@ -275,17 +279,15 @@ impl Server {
         directory.publish_certificate().map(|()| true)
     }
 
-    async fn configure(&self, node: &NodeHandle, client: &Builder) -> Result<()> {
+    /// Returns the result of [`databases::configure`].
+    async fn configure(&self, node: &NodeHandle, client: &Builder) -> Result<bool> {
         let Parts { options, directory, .. } = &*self.parts;
         log::info!("to manage this node: kv-cli --node-dir {} status", quoted(directory.path.display().to_string()));
-        databases::configure(options, directory, node, client).await?;
+        let is_migrated = databases::configure(options, directory, node, client).await?;
         if !self.is_configured.swap(true, Ordering::SeqCst) {
             databases::undo_config_set(options, directory, node, client).await?;
         }
-        // After a refused switch, the previous command must still start the server.
-        if let Some(behavior) = options.requested_behavior {
-            directory.record_behavior(behavior)?;
-        }
+        dump::migrate(options, directory)?;
         access::configure(options, directory, node).await?;
         if let Some(threshold_us) = options.slow_threshold_us {
             node.stats.workload.slow.set_threshold_us(threshold_us);
@@ -293,7 +295,7 @@ impl Server {
         if let Some(entries) = options.slow_entries {
             node.stats.workload.slow.set_capacity(entries.min(ENTRIES_MAX));
         }
-        Ok(())
+        Ok(is_migrated)
     }
 }
 

@@ -7,7 +7,6 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use kv_redis::Behavior;
 use kv_transactions::state::EventFilter;
 
 use super::fsync::RelaxedFsync;
@@ -16,7 +15,6 @@ use super::{Result, access, memory, persistence, unmapped};
 
 /// The image that replaces that of Redis sets it, because that one is built with another default.
 const PROTECTED_MODE_DEFAULT: &str = "KV_PROTECTED_MODE_DEFAULT";
-pub const BEHAVIORS: [(&str, Behavior); 2] = [("redis", Behavior::Redis), ("0.1.6", Behavior::Released)];
 const LOG_FILTERS: [(&str, &str); 5] =
     [("debug", ""), ("verbose", ""), ("notice", ""), ("warning", "warn,openraft=error"), ("nothing", "off")];
 
@@ -37,10 +35,6 @@ pub struct Options {
     pub access: access::Options,
     pub memory: memory::Options,
     pub persistence: persistence::Options,
-    /// As given by `kv-behavior`.
-    pub requested_behavior: Option<Behavior>,
-    /// Known once the directory is open.
-    pub behavior: Behavior,
 
     pub relaxed_fsync: Option<RelaxedFsync>,
     pub replicas_min: u32,
@@ -195,7 +189,6 @@ impl Options {
             // The log never has user data, so only `no` is without effect.
             "hide-user-data-from-log" if one()?.eq_ignore_ascii_case("yes") => {}
 
-            "kv-behavior" => self.requested_behavior = Some(choose(one()?, &BEHAVIORS)?),
             "kv-listen" => self.listen = Some(one()?.into()),
             "kv-join" => self.join = words(),
             "new-disk" => return Err("pass it once, on the command line and without a value".into()),

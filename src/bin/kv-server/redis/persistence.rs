@@ -12,13 +12,11 @@ pub mod record;
 pub mod saver;
 mod writer;
 
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::{fs, thread};
+use std::thread;
 
 use kv_cli_runtime::{Exit, block_on, now_ms};
 use kv_import::aof::AofOptions;
-use kv_redis::Behavior;
 use kv_redis::memory::parse_size;
 use kv_redis::persistence::{SavePoint, Settings};
 use tokio::sync::oneshot;
@@ -28,8 +26,6 @@ use super::directory::Directory;
 use super::options::file_name;
 use super::syntax::Directive;
 
-const RELEASED: &str = "this directory was created by release 0.1.6, which never changes the files of Redis. To write \
-                        dumps, add the directive `kv-behavior redis` and restart";
 const IN_MEMORY: &str = "the server runs in memory, because its directory is read-only. Use `redis-cli --rdb`";
 
 /// The default of `limits.object_bytes_max`.
@@ -117,20 +113,14 @@ impl Options {
 }
 
 pub fn settings(options: &super::Options, directory: &Directory) -> Settings {
-    let is_released = options.behavior == Behavior::Released;
-    let settings =
-        Settings::new(if is_released { Some(RELEASED) } else { directory.is_in_memory().then_some(IN_MEMORY) });
+    let settings = Settings::new(directory.is_in_memory().then_some(IN_MEMORY));
     let own = &options.persistence;
     let mut state = settings.state();
-    // Redis reports its start. A dump that is never updated must not look that recent.
-    let modified_s = || fs::metadata(options.dir.join(&options.dump)).map_or(0, |file| file.mtime().max(0) as u64);
-    state.last_save_s = if is_released { modified_s() } else { now_ms() / 1000 };
+    // Redis reports its start.
+    state.last_save_s = now_ms() / 1000;
     state.stops_writes = own.stops_writes;
-    // Release 0.1.6 reports `appendonly yes` and no save points.
-    state.is_aof_enabled = own.is_aof_enabled || is_released;
-    if !is_released {
-        state.save_points = own.save_points.clone().unwrap_or(SavePoint::DEFAULTS.into());
-    }
+    state.is_aof_enabled = own.is_aof_enabled;
+    state.save_points = own.save_points.clone().unwrap_or(SavePoint::DEFAULTS.into());
     drop(state);
     settings
 }

@@ -5,8 +5,8 @@ const WITHOUT_EFFECT: &str = "\
     active* always-show-logo aof* appendfsync array-* auto-aof-* availability-zone bgsave* bind-source-addr bio* \
     busy-reply-threshold client-* cluster-* commandlog-* crash-* disable-thp dual-channel-* dynamic-hz enable-* \
     events-per-io-thread extended-redis-compatibility gopher-enabled hash-* hide-user-data-from-log hll-* hz \
-    ignore-warnings import-mode io-threads-* jemalloc-* key-* latency-* lazyexpire-* lazyfree-* lfu-* list-* \
-    locale-collate log-format log-timestamp-format lookahead lua-* masterauth masteruser max-new-* maxmemory-clients \
+    ignore-warnings import-mode io-threads-* jemalloc-* key-* kv-behavior latency-* lazyexpire-* lazyfree-* \
+    lfu-* list-* locale-collate log-format log-timestamp-format lookahead lua-* masterauth masteruser max-new-* maxmemory-clients \
     maxmemory-eviction-tenacity maxmemory-samples min-replicas-max-lag min-slaves-max-lag mptcp \
     no-appendfsync-on-rewrite oom-score-* prefetch-* primaryauth primaryuser proc-title-template \
     propagation-error-behavior rdb* rdma-* repl-* replica-* sanitize-dump-payload server-cpulist server_cpulist set-* \

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::join_all;
 use kv_core::bucket::PropertyChanges;
 use kv_core::glob::Pattern;
 use kv_core::key::DEFAULT_BUCKET;
@@ -73,7 +72,7 @@ pub fn get(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> 
     let client = session.client.clone();
     Ok(Task::new(Scope::AfterKeys, async move {
         if shows_events {
-            shown.push((EVENTS, Reply::Bulk(event_filter(&client, None).await?)));
+            shown.push((EVENTS, Reply::Bulk(event_filter(&client).await?)));
         }
         Ok(Reply::map(shown))
     }))
@@ -153,21 +152,13 @@ fn set_events(session: &Session, value: &str) -> CommandResult<Change> {
     let error = || invalid(EVENTS, "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.");
     let filter = EventFilter::parse(value.as_bytes()).ok_or_else(error)?;
     let client = session.client.clone();
-    let database = session.database;
     if !filter.is_empty() {
         client.require_transactional("keyspace notification")?;
     }
-    if client.channel.shared.standalone.is_none() || client.shares_configuration() {
-        return Ok(Box::pin(async move {
-            let result = set_all_notifications(client.node(), filter).await.map_err(CommandError::from);
-            client.caller.changed(&format!("{EVENTS}={filter}"), &result);
-            result
-        }));
-    }
     Ok(Box::pin(async move {
-        let result = event_filter(&client, Some(filter.to_string().into())).await;
-        client.caller.changed(&format!("{EVENTS}={filter} in database {database}"), &result);
-        result.map(drop)
+        let result = set_all_notifications(client.node(), filter).await.map_err(CommandError::from);
+        client.caller.changed(&format!("{EVENTS}={filter}"), &result);
+        result
     }))
 }
 
@@ -216,7 +207,7 @@ pub async fn follow_bucket_change(node: &NodeHandle, request: &TreeRequest) -> R
 }
 
 /// Sets `notify-keyspace-events` of a transactional database without a client.
-pub async fn set_notifications(node: &NodeHandle, database: u32, filter: EventFilter) -> Result<(), Failure> {
+async fn set_notifications(node: &NodeHandle, database: u32, filter: EventFilter) -> Result<(), Failure> {
     let mut step = BytesMut::new();
     put_words(&mut step, StepKind::EventFilter, Protocol::Resp2, &[filter.to_string().into()]);
     for group in Transactions::of(node)?.shards(&bucket_of(node, database))? {
@@ -230,20 +221,15 @@ pub async fn set_notifications(node: &NodeHandle, database: u32, filter: EventFi
     Ok(())
 }
 
-async fn event_filter(client: &Client, new: Option<Bytes>) -> CommandResult<Bytes> {
+async fn event_filter(client: &Client) -> CommandResult<Bytes> {
     if !client.is_transactional() {
         return Ok(Bytes::new());
     }
-    let (mut step, kind) = (BytesMut::new(), if new.is_some() { Kind::Write } else { Kind::Read });
-    put_words(&mut step, StepKind::EventFilter, Protocol::Resp2, new.as_slice());
-    // The first shard is set last, so that all have the value that it reports.
+    let mut step = BytesMut::new();
+    put_words(&mut step, StepKind::EventFilter, Protocol::Resp2, &[]);
     let submit = async || {
         let shards = Vec::from_iter(client.shards());
-        if new.is_some() {
-            let others = shards[1..].iter().map(|shard| client.submit(*shard, step.clone(), kind, None));
-            join_all(others).await.into_iter().try_for_each(|result| result.map(drop))?;
-        }
-        Ok(client.submit(shards[0], step.clone(), kind, None).await?.replies.next().unwrap_or_default())
+        Ok(client.submit(shards[0], step.clone(), Kind::Read, None).await?.replies.next().unwrap_or_default())
     };
     client.repeat_after_resharding(submit).await
 }

@@ -20,7 +20,6 @@ use super::{memory, persistence, replication};
 use crate::arguments::Arguments;
 use crate::error::CommandResult;
 use crate::session::Session;
-use crate::store::standalone::Behavior;
 use crate::store::{Client, bucket_of};
 
 /// Clients read these sections of `INFO` when they connect, so they need no permission.
@@ -48,8 +47,7 @@ pub fn info(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
     let (shows_memory, shows_errors) = (is_shown("Memory")?, is_shown("Errorstats")?);
     let has_groups = !session.node().ring.load().buckets.groups().is_empty();
     // Monitoring agents take every field named dbN for a line of the section Keyspace.
-    let standalone = session.client.channel.shared.standalone.as_ref();
-    let is_like_redis = standalone.is_some_and(|server| server.behavior == Behavior::Redis);
+    let is_like_redis = session.client.channel.shared.standalone.is_some();
     let shows_groups = is_shown("Transactions")? && has_groups && (is_named("Transactions") || !is_like_redis);
     let shows_keyspace = is_shown("Keyspace")?;
     let client = session.client.clone();

@@ -59,10 +59,7 @@ fn set_policy(session: &Session, value: &str) -> CommandResult<Change> {
     let unknown = || invalid(POLICY, &format!("argument(s) must be one of the following: {}", MemoryPolicy::names()));
     let policy = MemoryPolicy::named(value).ok_or_else(unknown)?;
     let client = &session.client;
-    // In a directory of release 0.1.6, several names of the directive mean the same.
-    let is_synonym = client.channel.shared.standalone.is_some()
-        && policy.eviction() == client.node().ring.load().buckets.settings(&client.bucket).eviction;
-    change(client, POLICY, value, is_synonym || policy.to_string() == Limit::of(client).policy)
+    change(client, POLICY, value, policy.to_string() == Limit::of(client).policy)
 }
 
 /// `is_current` matters only where the parameter cannot be changed.
@@ -78,7 +75,7 @@ fn change(client: &Client, name: &str, value: &str, is_current: bool) -> Command
 
 fn not_settable(client: &Client, name: &str) -> CommandError {
     let advice = match client.channel.shared.standalone {
-        Some(_) => "each database has its own limit, as in release 0.1.6; start with `kv-behavior redis`, or use",
+        Some(_) => "each database still has its own limit, and the log says why. Until then, use",
         None => "use",
     };
     invalid(name, &format!("{advice} `kv-cli bucket set`, which sets max_bytes and eviction"))

@@ -15,7 +15,7 @@ use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::store::persistence::{Ending, History, Job, Responder, SavePoint, State};
-use crate::store::standalone::{Behavior, Standalone};
+use crate::store::standalone::Standalone;
 
 const STOPS_WRITES: &str = "stop-writes-on-bgsave-error";
 const ONLY_STANDALONE: &str = "only `kv-server redis` writes dumps. Acknowledged writes are already stored; for a \
@@ -286,8 +286,7 @@ pub fn shutdown(arguments: &mut Arguments, session: &Session) -> CommandResult<T
     Ok(Task::new(Scope::AfterKeys, async move {
         client.caller.began("shutdown");
         // The client can learn of a failure only before the stop. The stop saves again if the data changes meanwhile.
-        // Release 0.1.6 accepted the option without saving.
-        if saves == Some(true) && !is_forced && server.behavior != Behavior::Released {
+        if saves == Some(true) && !is_forced {
             if let Some(refusal) = server.persistence.refusal {
                 return Err(CommandError::other(format!("Errors trying to SHUTDOWN: {refusal}")));
             }

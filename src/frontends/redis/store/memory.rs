@@ -25,7 +25,7 @@ pub fn parse_size(text: &str) -> Option<u64> {
 
 impl Client {
     /// Whether `CONFIG SET` applies to all databases. A cluster that release 0.1.6 has created has no
-    /// `databases_on_demand` until it switches to Redis's behavior.
+    /// `databases_on_demand` until it has been migrated.
     pub fn shares_configuration(&self) -> bool {
         self.channel.shared.standalone.is_some() && self.node().ring.load().buckets.databases().databases_on_demand > 0
     }

@@ -10,7 +10,7 @@ use super::{
     CHANGING, Directory, EVENTS, LIMIT, Options, POLL, Result, apply_if_changed, await_lease, bucket_of, is_shared, set,
 };
 
-/// Starts the directory's record of a directive, to tell it from that of [separate](super::separate) databases.
+/// Starts the directory's record of a directive, to tell it from that of release 0.1.6, whose databases had separate limits.
 const FOR_ALL: &str = "all";
 
 pub async fn configure(options: &Options, directory: &Directory, node: &NodeHandle, client: &Builder) -> Result<()> {
@@ -36,10 +36,7 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
             properties.extend(limit);
         }
         let result = set(&[DEFAULT_BUCKET.into()], &properties, node, client).await;
-        result.map_err(|error| match is_switching {
-            true => format!("cannot switch the databases: {error}. Until then, start with `kv-behavior 0.1.6`"),
-            false => format!("cannot add databases: {error}. To do that, start with fewer databases"),
-        })?;
+        result.map_err(|error| format!("cannot add databases: {error}. To do that, start with fewer databases"))?;
     }
     if let Some(separate) = applied.as_deref().filter(|applied| is_of_separate_databases(applied)) {
         remove_separate_limits(separate, node, client).await?;
@@ -90,8 +87,10 @@ pub async fn check_size(options: &Options, node: &NodeHandle) -> Result<()> {
     let advice = format!("Raise maxmemory to at least {}mb", totals.bytes.div_ceil(1 << 20));
     if options.memory.policy.order().can_evict(totals.expiring) {
         return Err(format!(
-            "{problem}, so keys would be evicted at once. All keys have been kept. {advice}. To evict them instead, \
-             start with maxmemory 0, and then lower it"
+            "{problem}, so keys would be evicted at once. All keys have been kept. Choose one:\n\
+             - {advice}. It limits all databases together\n\
+             - To refuse writes instead, set maxmemory-policy noeviction\n\
+             - To evict the keys, start with maxmemory 0, and then lower it with CONFIG SET"
         ));
     }
     log::warn!("{problem}, so writes that add data are refused. {advice}");

@@ -102,12 +102,6 @@ impl Record {
     }
 }
 
-/// Whether the directory is known to have saved, which one of release 0.1.6 never does.
-pub fn has_saved(directory: &Directory) -> bool {
-    let record = Record::read(directory).ok().flatten();
-    record.is_some_and(|record| record.files.iter().any(|known| known.writer.is_some()))
-}
-
 fn origin(directory: &Directory) -> Option<Stat> {
     Stat::of(&directory.path.join(BEHAVIOR)).ok()
 }
