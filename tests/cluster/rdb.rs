@@ -138,7 +138,7 @@ async fn round_trip(program: Option<String>, rdb_version: u16, is_transactional:
     for key in 0..KEYS {
         let payload: Vec<u8> = cmd("DUMP").arg(key).query(&mut kv).unwrap();
         let version = u16::from(payload[payload.len() - 10]);
-        if version <= if rdb_version == 80 { 11 } else { rdb_version } {
+        if version <= if rdb_version >= 80 { 11 } else { rdb_version } {
             transfer(&mut kv, &mut redis, key);
         } else {
             assert!(key % 6 >= 4, "only a hash or a stream needs version {version}");
@@ -169,7 +169,7 @@ async fn the_data_of_redis_8_returns_unchanged() {
 
 #[tokio::test]
 async fn the_data_of_valkey_9_returns_unchanged() {
-    round_trip(std::env::var("KV_VALKEY").ok(), 80, true).await;
+    round_trip(std::env::var("KV_VALKEY").ok(), 910, true).await;
 }
 
 #[tokio::test]

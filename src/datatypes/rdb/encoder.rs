@@ -23,6 +23,9 @@ pub type Parts<'a> = &'a dyn Fn(&mut dyn FnMut(&AnyContents) -> Result<()>) -> R
 pub struct Encoder<W> {
     out: W,
     version: Version,
+    /// A stream leaves out what this version cannot hold.
+    newest: Version,
+    /// Whether other data that needs a newer version is an error.
     is_version_fixed: bool,
     database: Option<u32>,
     /// The key of the next value, which is stored after that value's type.
@@ -47,8 +50,23 @@ struct Summary {
 impl<W: Write> Encoder<W> {
     /// Without a version, the encoder chooses the oldest one that holds all data.
     pub fn new(out: W, version: Option<Version>) -> Encoder<W> {
-        let (is_version_fixed, version) = (version.is_some(), version.unwrap_or(Version::REDIS_5));
-        Encoder { out, version, is_version_fixed, database: None, key: None }
+        Encoder {
+            out,
+            version: version.unwrap_or(Version::REDIS_5),
+            newest: version.unwrap_or(Version::REDIS_8_8),
+            is_version_fixed: version.is_some(),
+            database: None,
+            key: None,
+        }
+    }
+
+    /// Chooses the oldest version that holds all data, for a server that loads up to [`newest`](Version::of_writer).
+    /// It exceeds that only for functions and field TTLs, which must not be left out.
+    pub fn for_server(out: W, newest: Option<Version>) -> Encoder<W> {
+        // Most servers read the usual form of back lengths.
+        let newest = newest.unwrap_or(Version::REDIS_8_6);
+        let version = if newest.is_valkey() { newest } else { Version::REDIS_5 };
+        Encoder { version, newest, ..Encoder::new(out, None) }
     }
 
     pub fn finish(self) -> (W, Version) {
@@ -140,17 +158,18 @@ impl<W: Write> Encoder<W> {
     }
 
     fn stream(&mut self, summary: &Summary, parts: Parts) -> Result<()> {
-        let uses_idmp = !summary.idempotency.is_unused();
-        if !self.is_version_fixed {
-            let needed = if summary.has_ambiguous_string || uses_idmp { Version::REDIS_8_8 } else { Version::REDIS_7 };
-            self.version = self.version.max(needed);
-        }
+        let has_producers = !summary.idempotency.is_unused() && self.newest >= Version::REDIS_8_6;
+        let needed = match has_producers {
+            _ if summary.has_ambiguous_string && self.newest.has_short_back_lengths() => Version::REDIS_8_8,
+            true => Version::REDIS_8_6,
+            false => Version::REDIS_7,
+        };
+        self.version = self.version.max(needed.min(self.newest));
         let has_counters = self.version >= Version::REDIS_7;
-        // The servers that need another version lack `XADD IDMP`.
-        let code = match self.version {
-            Version::REDIS_8_8 if uses_idmp => STREAM_WITH_PRODUCERS,
-            _ if has_counters => STREAM_WITH_COUNTERS,
-            _ => STREAM,
+        let code = match has_counters {
+            true if has_producers && !self.version.is_valkey() => STREAM_WITH_PRODUCERS,
+            true => STREAM_WITH_COUNTERS,
+            false => STREAM,
         };
         self.start(code)?;
         self.count(summary.nodes)?;
@@ -163,7 +182,7 @@ impl<W: Write> Encoder<W> {
             self.length(summary.header.entries_added)?;
         }
         self.count(summary.groups.len())?;
-        summary.groups.iter().try_for_each(|group| self.group(group, code))?;
+        summary.groups.iter().try_for_each(|group| self.group(group, code, summary.header.entries_added))?;
         if code == STREAM_WITH_PRODUCERS { self.producers(&summary.idempotency) } else { Ok(()) }
     }
 
@@ -187,11 +206,12 @@ impl<W: Write> Encoder<W> {
         self.length(settings.duplicates)
     }
 
-    fn group(&mut self, group: &GroupContents, code: u8) -> Result<()> {
+    fn group(&mut self, group: &GroupContents, code: u8, entries_added: u64) -> Result<()> {
         self.text(&group.name)?;
         self.id(group.last_id)?;
         if code >= STREAM_WITH_COUNTERS {
-            self.length(group.entries_read.unwrap_or(u64::MAX))?;
+            // Redis 7.0 lets a client set a greater count, but Redis 8.12 refuses a file that has one.
+            self.length(group.entries_read.map_or(u64::MAX, |read| read.min(entries_added)))?;
         }
         let mut pending = Vec::from_iter(group.consumers.iter().flat_map(|consumer| &consumer.pending));
         pending.sort_unstable();
@@ -245,14 +265,12 @@ impl<W: Write> Encoder<W> {
 
     fn length(&mut self, length: u64) -> Result<()> {
         let bytes = length.to_be_bytes();
-        let (first, rest) = match length {
-            ..0x40 => (bytes[7], 8),
-            0x40..0x4000 => (0x40 | bytes[6], 7),
-            0x4000..0x1_0000_0000 => (0x80, 4),
-            _ => (0x81, 0),
-        };
-        self.raw(&[first])?;
-        self.raw(&bytes[rest..])
+        match length {
+            ..0x40 => self.raw(&bytes[7..]),
+            0x40..0x4000 => self.raw(&[0x40 | bytes[6], bytes[7]]),
+            0x4000..0x1_0000_0000 => self.raw(&[0x80]).and_then(|()| self.raw(&bytes[4..])),
+            _ => self.raw(&[0x81]).and_then(|()| self.raw(&bytes)),
+        }
     }
 
     fn count(&mut self, count: usize) -> Result<()> {
@@ -311,7 +329,7 @@ fn nodes(mut entries: &[StreamEntry]) -> impl Iterator<Item = &[StreamEntry]> {
 
 fn encode_node(entries: &[StreamEntry], version: Version) -> Vec<u8> {
     let ((base, first), mut node) = (&entries[0], ListpackWriter::default());
-    node.pads_ambiguous_sizes = version < Version::REDIS_8_8;
+    node.pads_ambiguous_sizes = !version.has_short_back_lengths();
     let shared = first.iter().step_by(2);
     [entries.len(), 0, shared.len()].into_iter().for_each(|count| node.integer(count as i64));
     shared.clone().for_each(|field| node.string(field));

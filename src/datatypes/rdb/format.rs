@@ -16,21 +16,39 @@ impl Version {
     pub const REDIS_7: Version = Version(10);
     /// Adds field TTLs.
     pub const REDIS_7_4: Version = Version(12);
-    /// For a stream that uses `XADD IDMP`, or has a string of certain lengths, which servers encode differently.
+    /// Adds the state of `XADD IDMP`.
+    pub const REDIS_8_6: Version = Version(13);
+    /// Has [short back lengths](Version::has_short_back_lengths).
     pub const REDIS_8_8: Version = Version(14);
+    pub(crate) const REDIS_8_10: Version = Version(15);
+    const REDIS_8_12: Version = Version(17);
     /// Adds field TTLs to version 11.
     pub const VALKEY_9: Version = Version(80);
+    const VALKEY_9_2: Version = Version(81);
+    /// Version 80 with short back lengths, for Valkey 9.1.0 to 9.1.2. This number is never written.
+    pub const VALKEY_9_1_0: Version = Version(910);
 
     pub(crate) fn is_known(self) -> bool {
-        (Version(1)..=Version::REDIS_8_8).contains(&self) || self == Version::VALKEY_9
+        (Version(1)..=Version::REDIS_8_12).contains(&self) || matches!(self, Version::VALKEY_9 | Version::VALKEY_9_2)
     }
 
     pub(crate) fn is_valkey(self) -> bool {
         self >= Version::VALKEY_9
     }
 
+    /// A listpack repeats the size of each element after it. For three sizes, that has a leading zero, which the first
+    /// releases of Redis 8.8, Redis 8.10 and Valkey 9.1 leave out. A server may crash on the other form, and no
+    /// encoding suits both. Every Redis that loads version 14 reads the short form in it.
+    pub(crate) fn has_short_back_lengths(self) -> bool {
+        matches!(self, Version::REDIS_8_8 | Version::REDIS_8_10 | Version::VALKEY_9_1_0)
+    }
+
+    pub(crate) fn number(self) -> u16 {
+        if self == Version::VALKEY_9_1_0 { Version::VALKEY_9.0 } else { self.0 }
+    }
+
     pub(crate) fn header(self) -> String {
-        if self.is_valkey() { format!("VALKEY{:03}", self.0) } else { format!("REDIS{:04}", self.0) }
+        if self.is_valkey() { format!("VALKEY{:03}", self.number()) } else { format!("REDIS{:04}", self.0) }
     }
 }
 
@@ -57,6 +75,7 @@ pub mod types {
     pub const SET_LISTPACK: u8 = 20;
     pub const STREAM_WITH_ACTIVE_TIMES: u8 = 21;
     pub const VALKEY_HASH_TTLS: u8 = 22;
+    pub const VALKEY_PATH_HASH: u8 = 23;
     // The remaining types belong to Redis. Only the release candidates of 7.4 wrote the first two.
     pub const HASH_TTLS_RC: u8 = 22;
     pub const HASH_LISTPACK_TTLS_RC: u8 = 23;
@@ -65,11 +84,22 @@ pub mod types {
     pub const STREAM_WITH_PRODUCERS: u8 = 26;
     pub const STREAM_WITH_NACKS: u8 = 27;
     pub const ARRAY: u8 = 28;
+    // A template is the field names of some hashes. A payload includes it, and a file refers to an earlier record.
+    pub const HASH_LISTPACK_WITH_TEMPLATE: u8 = 29;
+    pub const HASH_LISTPACK_OF_TEMPLATE: u8 = 30;
+    pub const HASH_WITH_TEMPLATE: u8 = 31;
+    pub const HASH_OF_TEMPLATE: u8 = 32;
+    pub const BITMAP: u8 = 33;
+    pub const SET_LISTPACK_TTLS: u8 = 34;
+    pub const SET_TTLS: u8 = 35;
 }
 
 pub mod opcodes {
     pub const ENTERPRISE_IDLE: u8 = 107;
     pub const ENTERPRISE_SLOT: u8 = 121;
+    pub const NO_EVICTION: u8 = 241;
+    pub const VALKEY_COMMAND: u8 = 242;
+    pub const HASH_TEMPLATE: u8 = 242;
     pub const VALKEY_SLOT_IMPORT: u8 = 243;
     pub const KEY_METADATA: u8 = 243;
     pub const SLOT_INFO: u8 = 244;

@@ -55,6 +55,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         packed(&[SET_INTSET], b"\x02\0\0\0\x02\0\0\0\xff\xff\x01\0"),
         packed(&[LIST_ZIPLISTS, 1], ziplist),
         packed(&[LIST_LISTPACKS, 1, 2], &listpack),
+        packed(&[BITMAP, 2], b"\x01\0\0\0\0\0\0\0\0\0\0\0\x3b\x30\0\0\x01\0\0\x02\0\x01\0\x07\0\x02\0"),
+        b"\x1f\x01\x02\x01a\x01b\x01c\x01d".into(),
+        packed(b"\x22\0\0\0\0\0\0\0\0", &listpack),
     ];
     bodies.extend([LIST_ZIPLIST, ZSET_ZIPLIST, HASH_ZIPLIST].map(|code| packed(&[code], ziplist)));
     bodies.extend([SET_LISTPACK, ZSET_LISTPACK, HASH_LISTPACK_TTLS_RC].map(|code| packed(&[code], &listpack)));

@@ -1,8 +1,9 @@
-//! The RDB format of Redis 2.8 to 8.8 and Valkey 7 to 9: whole files, and the payloads of `DUMP` and `RESTORE`.
+//! The RDB format of Redis 2.8 to 8.12 and Valkey 7 to 9.2: whole files, and the payloads of `DUMP` and `RESTORE`.
 //!
 //! The caller supplies the input and the output. A large collection passes through in parts, so memory does not grow
-//! with it, and no allocation depends on a length field alone.
+//! with it, and no allocation exceeds the limit of a string because of a length field alone.
 
+mod bitmap;
 mod decoder;
 mod encoder;
 mod file;
@@ -10,6 +11,7 @@ mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod input;
+mod lzf;
 mod module;
 mod packed;
 pub mod payload;
@@ -21,7 +23,7 @@ use std::io;
 
 use bytes::Bytes;
 pub use encoder::{Encoder, Parts};
-pub use file::{Item, Reader, has_magic, write_file};
+pub use file::{Item, Reader, has_magic, is_compressed, write_file};
 pub use format::Version;
 use kv_core::collection::{AnyContents, PageError};
 use kv_core::containment::Panic;
@@ -48,6 +50,8 @@ pub enum Error {
     Checksum,
     #[error("the data is corrupt or has an unsupported format: {0}")]
     Unknown(String),
+    #[error("{0}")]
+    Refused(&'static str),
     #[error("more data follows the end of the RDB")]
     TrailingData,
     #[error("the value is too large")]

@@ -23,11 +23,25 @@ pub fn id_of(name: &str, version: u16) -> u64 {
     name << VERSION_BITS | u64::from(version)
 }
 
+/// Explains the types of the modules that come with Redis.
+fn describe(name: &str) -> String {
+    let meaning = match name {
+        "TSDB-TYPE" => "a time series",
+        "MBbloomCF" => "a cuckoo filter",
+        "CMSk-TYPE" => "a count-min sketch",
+        "TopK-TYPE" => "a top-k list",
+        "TDIS-TYPE" => "a t-digest",
+        "trietype0" => "a dictionary of suggestions",
+        _ => return format!("the module type {name}"),
+    };
+    format!("the module type {name} ({meaning})")
+}
+
 pub fn decode(input: &mut Input) -> Result<Value> {
     let id = input.length()?;
     let name = name_of(id);
     let Some(module_type) = kv_module_types::named(&name) else {
-        return skip_fields(input).map(|()| Value::Unsupported(format!("the module type {name}")));
+        return skip_fields(input).map(|()| Value::Unsupported(describe(&name)));
     };
     let mut value = RdbValue { version: (id % (1 << VERSION_BITS)) as u16, fields: vec![] };
     let mut bytes = 0;
@@ -71,6 +85,15 @@ pub fn index_names(input: &mut Input) -> Result<Option<Vec<String>>> {
         recent.push(next);
     }
     Ok((count == Some(names.len() as u64)).then_some(names))
+}
+
+/// Skips what modules have attached to the next key.
+pub fn skip_metadata(input: &mut Input) -> Result<()> {
+    for _ in 0..input.length()? {
+        input.skip(size_of::<u32>() as u64)?;
+        skip_fields(input)?;
+    }
+    Ok(())
 }
 
 pub fn skip_fields(input: &mut Input) -> Result<()> {

@@ -1,8 +1,11 @@
 //! The encodings that pack many elements into one string: listpack, ziplist, zipmap and intset.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use kv_core::allowance;
 
+use crate::input::decimal;
 use crate::{Error, Result};
 
 const END: u8 = 0xff;
@@ -13,12 +16,18 @@ const CORRUPT: Error = Error::Corrupt("packed collection");
 /// In work units.
 const ELEMENT_COST: usize = 32;
 
-/// The elements that are still to be read. Integers are returned as text.
+/// Reads the elements in order.
 pub struct Packed {
-    rest: Bytes,
+    bytes: Bytes,
+    position: usize,
     encoding: Encoding,
     /// `None` if the header does not have the count.
     left: Option<usize>,
+}
+
+enum Element {
+    Integer(i64),
+    Text(Range<usize>),
 }
 
 #[derive(Clone, Copy)]
@@ -45,8 +54,8 @@ impl Packed {
         Ok(packed)
     }
 
-    pub fn intset(rest: Bytes) -> Result<Packed> {
-        let mut packed = Packed { rest, encoding: Encoding::Intset { width: 0 }, left: None };
+    pub fn intset(bytes: Bytes) -> Result<Packed> {
+        let mut packed = Packed { bytes, position: 0, encoding: Encoding::Intset { width: 0 }, left: None };
         let (width @ (2 | 4 | 8), count) = (packed.unsigned(4)?, packed.unsigned(4)?) else { return Err(CORRUPT) };
         Ok(Packed { encoding: Encoding::Intset { width }, left: Some(count), ..packed })
     }
@@ -61,68 +70,93 @@ impl Packed {
         Ok(packed)
     }
 
-    fn terminated(bytes: Bytes, encoding: Encoding) -> Result<Packed> {
-        let rest = bytes.slice_ref(bytes.strip_suffix(&[END]).ok_or(CORRUPT)?);
-        Ok(Packed { rest, encoding, left: None })
+    fn terminated(mut bytes: Bytes, encoding: Encoding) -> Result<Packed> {
+        bytes.truncate(bytes.strip_suffix(&[END]).ok_or(CORRUPT)?.len());
+        Ok(Packed { bytes, position: 0, encoding, left: None })
     }
 
     pub fn has_more(&self) -> bool {
-        !self.rest.is_empty() || self.left > Some(0)
+        self.position < self.bytes.len() || self.left > Some(0)
     }
 
+    /// Returns an integer as text.
     pub fn element(&mut self) -> Result<Bytes> {
+        Ok(match self.next()? {
+            Element::Integer(number) => decimal(number),
+            Element::Text(range) => self.bytes.slice(range),
+        })
+    }
+
+    pub fn integer(&mut self) -> Result<i64> {
+        match self.next()? {
+            Element::Integer(number) => Ok(number),
+            Element::Text(range) => parse(&self.bytes[range]).ok_or(CORRUPT),
+        }
+    }
+
+    pub fn score(&mut self) -> Result<Option<f64>> {
+        Ok(match self.next()? {
+            Element::Integer(number) => Some(number as f64),
+            Element::Text(range) => parse(&self.bytes[range]),
+        })
+    }
+
+    fn next(&mut self) -> Result<Element> {
         allowance::spend(ELEMENT_COST)?;
-        self.left = self.left.map(|left| left.checked_sub(1).ok_or(CORRUPT)).transpose()?;
+        if let Some(left) = &mut self.left {
+            *left = left.checked_sub(1).ok_or(CORRUPT)?;
+        }
         match self.encoding {
             Encoding::Listpack => self.listpack_element(),
             Encoding::Ziplist => self.ziplist_element(),
             Encoding::Intset { width } => self.signed(width),
             Encoding::ZipmapField => {
                 self.encoding = Encoding::ZipmapValue;
-                self.short_or_long().and_then(|length| self.take(length))
+                self.short_or_long().and_then(|length| self.text(length))
             }
             Encoding::ZipmapValue => {
                 self.encoding = Encoding::ZipmapField;
-                let (length, padding) = (self.short_or_long()?, self.unsigned(1)?);
-                Ok(self.take(length + padding)?.slice(..length))
+                let length = self.short_or_long()?;
+                let padding = self.unsigned(1)?;
+                let value = self.text(length)?;
+                self.take(padding).map(|_| value)
             }
         }
     }
 
-    pub fn integer(&mut self) -> Result<i64> {
-        str::from_utf8(&self.element()?).ok().and_then(|text| text.parse().ok()).ok_or(CORRUPT)
-    }
-
-    fn listpack_element(&mut self) -> Result<Bytes> {
-        let (before, first) = (self.rest.len(), self.unsigned(1)?);
+    fn listpack_element(&mut self) -> Result<Element> {
+        let start = self.position;
+        let first = self.unsigned(1)?;
         let element = match first {
-            ..0x80 => first.to_string().into(),
-            0x80..0xc0 => self.take(first & 0x3f)?,
-            0xc0..0xe0 => ((((first << 8 | self.unsigned(1)?) as i16) << 3) >> 3).to_string().into(),
-            0xe0..0xf0 => self.unsigned(1).and_then(|low| self.take((first & 0xf) << 8 | low))?,
-            0xf0 => self.unsigned(4).and_then(|length| self.take(length))?,
+            ..0x80 => Element::Integer(first as i64),
+            0x80..0xc0 => self.text(first & 0x3f)?,
+            0xc0..0xe0 => Element::Integer(((((first << 8 | self.unsigned(1)?) as i16) << 3) >> 3).into()),
+            0xe0..0xf0 => self.unsigned(1).and_then(|low| self.text((first & 0xf) << 8 | low))?,
+            0xf0 => self.unsigned(4).and_then(|length| self.text(length))?,
             0xf1..=0xf4 => self.signed([2, 3, 4, 8][first - 0xf1])?,
             _ => return Err(CORRUPT),
         };
         // The element's size follows in groups of 7 bits. See `AMBIGUOUS_SIZES`.
-        let (size, mut repeated) = (before - self.rest.len(), 0);
+        let size = self.position - start;
+        let mut repeated = 0;
         while repeated < size {
             repeated = repeated << 7 | self.unsigned(1)? & 0x7f;
         }
         if repeated == size { Ok(element) } else { Err(CORRUPT) }
     }
 
-    fn ziplist_element(&mut self) -> Result<Bytes> {
-        let (_previous_size, first) = (self.short_or_long()?, self.unsigned(1)?);
+    fn ziplist_element(&mut self) -> Result<Element> {
+        let _previous_size = self.short_or_long()?;
+        let first = self.unsigned(1)?;
         match first {
-            ..0x40 => self.take(first),
-            0x40..0x80 => self.unsigned(1).and_then(|low| self.take((first & 0x3f) << 8 | low)),
-            0x80..0xc0 => self.unsigned(4).and_then(|length| self.take((length as u32).swap_bytes() as usize)),
+            ..0x40 => self.text(first),
+            0x40..0x80 => self.unsigned(1).and_then(|low| self.text((first & 0x3f) << 8 | low)),
+            0x80..0xc0 => self.unsigned(4).and_then(|length| self.text((length as u32).swap_bytes() as usize)),
             0xc0 => self.signed(2),
             0xd0 => self.signed(4),
             0xe0 => self.signed(8),
             0xf0 => self.signed(3),
-            0xf1..0xfe => Ok((first - 0xf1).to_string().into()),
+            0xf1..0xfe => Ok(Element::Integer(first as i64 - 0xf1)),
             0xfe => self.signed(1),
             _ => Err(CORRUPT),
         }
@@ -133,23 +167,36 @@ impl Packed {
         if short == usize::from(LONG) { self.unsigned(4) } else { Ok(short) }
     }
 
-    fn take(&mut self, count: usize) -> Result<Bytes> {
-        if count <= self.rest.len() { Ok(self.rest.split_to(count)) } else { Err(CORRUPT) }
+    #[inline]
+    fn take(&mut self, count: usize) -> Result<&[u8]> {
+        let Some(taken) = self.bytes[self.position..].get(..count) else { return Err(CORRUPT) };
+        self.position += count;
+        Ok(taken)
     }
 
+    #[inline]
+    fn text(&mut self, length: usize) -> Result<Element> {
+        self.take(length)?;
+        Ok(Element::Text(self.position - length..self.position))
+    }
+
+    #[inline]
     fn unsigned(&mut self, width: usize) -> Result<usize> {
         Ok(self.take(width)?.iter().rfold(0, |high, byte| high << 8 | usize::from(*byte)))
     }
 
-    fn signed(&mut self, width: usize) -> Result<Bytes> {
+    fn signed(&mut self, width: usize) -> Result<Element> {
         let mut bytes = [0; 8];
-        bytes[8 - width..].copy_from_slice(&self.take(width)?);
-        Ok((i64::from_le_bytes(bytes) >> (64 - 8 * width)).to_string().into())
+        bytes[8 - width..].copy_from_slice(self.take(width)?);
+        Ok(Element::Integer(i64::from_le_bytes(bytes) >> (64 - 8 * width)))
     }
 }
 
-/// The sizes of elements that Redis 7 repeats with a leading zero, unlike Redis 8.8 and Valkey 9. A server may crash
-/// when it reads the other form.
+pub fn parse<N: std::str::FromStr>(text: &[u8]) -> Option<N> {
+    str::from_utf8(text).ok()?.parse().ok()
+}
+
+/// See [`Version::has_short_back_lengths`](crate::Version::has_short_back_lengths).
 const AMBIGUOUS_SIZES: [usize; 3] = [(1 << 14) - 1, (1 << 21) - 1, (1 << 28) - 1];
 
 pub fn is_ambiguous(string: &Bytes) -> bool {

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::decoder::{self, Splitter};
+use crate::decoder::{self, Splitter, Templates};
 use crate::format::{CRC, opcodes};
 use crate::input::Input;
-use crate::{Encoder, Error, Result, Value, Version};
+use crate::{Encoder, Error, Result, Value, Version, module};
 
 /// Uses the oldest version that holds the value.
 pub fn encode(value: &Value) -> Result<Bytes> {
@@ -20,7 +20,7 @@ pub fn encode(value: &Value) -> Result<Bytes> {
 }
 
 pub(crate) fn seal(mut body: Vec<u8>, version: Version) -> Bytes {
-    body.extend(version.0.to_le_bytes());
+    body.extend(version.number().to_le_bytes());
     body.extend(CRC.checksum(&body).to_le_bytes());
     body.into()
 }
@@ -41,7 +41,7 @@ pub fn decode_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>> 
             return Err(Error::Corrupt("library"));
         }
         sources.push(input.string()?);
-        if input.has_skipped || input.offset > bytes_max as u64 {
+        if input.has_skipped || input.offset() > bytes_max as u64 {
             return Err(Error::TooLarge);
         }
     }
@@ -52,10 +52,12 @@ fn open(payload: &[u8], bytes_max: usize) -> Result<(Input<'_>, Version)> {
     let (sealed, checksum) = payload.split_last_chunk().ok_or(Error::Checksum)?;
     let (body, version) = sealed.split_last_chunk().ok_or(Error::Checksum)?;
     let version = Version(u16::from_le_bytes(*version));
-    if !version.is_known() || CRC.checksum(sealed) != u64::from_le_bytes(*checksum) {
+    // Zero stands for no checksum, as in the payloads that Redis 8.10 writes to its AOF.
+    let checksum = u64::from_le_bytes(*checksum);
+    if !version.is_known() || checksum != 0 && checksum != CRC.checksum(sealed) {
         return Err(Error::Checksum);
     }
-    let mut input = Input::new(body, bytes_max);
+    let mut input = Input::of_slice(body, bytes_max);
     input.decompressed_bytes_left = bytes_max as u64;
     Ok((input, version))
 }
@@ -64,8 +66,13 @@ fn open(payload: &[u8], bytes_max: usize) -> Result<(Input<'_>, Version)> {
 /// [`Error::Checksum`] also for an unknown version. [`Error::TooLarge`] if the value needs over `bytes_max` of memory.
 pub fn decode(payload: &[u8], bytes_max: usize) -> Result<Value> {
     let (mut input, version) = open(payload, bytes_max)?;
-    let (code, sink) = (input.byte()?, &mut |_| Err(Error::TooLarge));
-    match decoder::decode(&mut input, version, code, Splitter { part_bytes: bytes_max, sink })? {
+    let mut code = input.byte()?;
+    if code == opcodes::KEY_METADATA {
+        module::skip_metadata(&mut input)?;
+        code = input.byte()?;
+    }
+    let splitter = Splitter { part_bytes: bytes_max, sink: &mut |_| Err(Error::TooLarge) };
+    match decoder::decode(&mut input, version, code, &Templates::new(), splitter)? {
         _ if input.has_skipped => Err(Error::TooLarge),
         _ if !input.is_at_end()? => Err(Error::TrailingData),
         Value::Collection(contents) if contents.is_vacant(0) => Err(Error::Corrupt("empty collection")),

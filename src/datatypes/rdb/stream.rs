@@ -17,14 +17,18 @@ const CORRUPT: Error = Error::Corrupt("stream");
 
 pub fn decode(input: &mut Input, code: u8, splitter: Splitter) -> Result<Value> {
     let mut part = splitter.start(|entries| AnyContents::Stream(with_entries(entries)));
-    let (mut count, mut last_id) = (0, StreamId::MIN);
+    let mut count = 0;
+    let mut first_id = None;
+    let mut last_id = StreamId::MIN;
     for _ in 0..input.length()? {
         let base = raw_id(input.string()?[..].try_into().map_err(|_| CORRUPT)?);
         read_node(base, Packed::listpack(input.string()?)?, |(id, words)| {
             if id <= last_id || words.is_empty() {
                 return Err(CORRUPT);
             }
-            (count, last_id) = (count + 1, id);
+            count += 1;
+            first_id.get_or_insert(id);
+            last_id = id;
             part.push(words.iter().map(memory).sum(), (id, words))
         })?;
     }
@@ -35,7 +39,15 @@ pub fn decode(input: &mut Input, code: u8, splitter: Splitter) -> Result<Value> 
         (stream.header.max_deleted_id, stream.header.entries_added) = (id(input)?, input.length()?.max(count));
     }
     for _ in 0..input.length()? {
-        stream.groups.push(group(input, code)?);
+        let group = stream.groups.push_mut(group(input, code)?);
+        // Like Redis, derive what an old file lacks. That is possible only at the ends of the stream.
+        if code < STREAM_WITH_COUNTERS {
+            group.entries_read = match first_id {
+                None => Some(0),
+                Some(_) if group.last_id == stream.header.last_id => Some(count),
+                Some(first_id) => (group.last_id <= first_id).then_some(u64::from(group.last_id == first_id)),
+            };
+        }
     }
     if code >= STREAM_WITH_PRODUCERS {
         stream.idempotency = producers(input)?;
@@ -56,13 +68,15 @@ fn read_node(base: StreamId, mut node: Packed, mut emit: impl FnMut(StreamEntry)
     let shared = (0..node.integer()?).map(|_| node.element()).collect::<Result<Vec<Bytes>>>()?;
     let _terminator = node.integer()?;
     while node.has_more() {
-        let (flags, mut words) = (node.integer()?, vec![]);
+        let flags = node.integer()?;
+        let mut words = vec![];
         let id = StreamId(base.0.wrapping_add_signed(node.integer()?), base.1.wrapping_add_signed(node.integer()?));
         if flags & ENTRY_SAME_FIELDS == 0 {
             for _ in 0..node.integer()? {
                 words.extend([node.element()?, node.element()?]);
             }
         } else {
+            words.reserve_exact(2 * shared.len());
             for field in &shared {
                 words.extend([field.clone(), node.element()?]);
             }
@@ -115,8 +129,7 @@ fn producers(input: &mut Input) -> Result<Idempotency> {
         for _ in 0..input.length()? {
             let message_id = input.string()?;
             // KV stores the producer with each of its messages.
-            let bytes_left = input.decompressed_bytes_left.checked_sub(4 * memory(&producer) as u64);
-            input.decompressed_bytes_left = bytes_left.ok_or(Error::TooLarge)?;
+            input.count_decompressed(4 * memory(&producer) as u64)?;
             messages.push(TrackedMessage { producer: producer.clone(), message_id, entry_id: id(input)? });
         }
     }

@@ -20,7 +20,7 @@ use kv_rdb::Version;
 use crate::connection::ConnectOptions;
 use crate::options::{KeyOption, TimeOptions, name, path};
 
-const RDB_VERSIONS: [&str; 6] = ["9", "10", "11", "12", "14", "80"];
+const RDB_VERSIONS: [&str; 8] = ["9", "10", "11", "12", "13", "14", "80", "910"];
 
 const AFTER_HELP: &str = "\
 Writes one JSON object per line, in the same order as `kv-cli keys`:
@@ -59,7 +59,8 @@ pub struct Export {
     /// Output format [default: rdb if FILE ends in .rdb, otherwise json]
     #[arg(long)]
     format: Option<Format>,
-    /// 9 (Redis 5), 10 (7.0), 11 (7.2), 12 (7.4), 14 (8.8) or 80 (Valkey 9) [default: the lowest that holds the data]
+    /// 9 (Redis 5), 10 (7.0), 11 (7.2), 12 (7.4), 13 (8.6), 14 (8.8), 80 (Valkey 9) or 910 (Valkey 9.1.0 to 9.1.2)
+    /// [default: the lowest that holds the data]
     #[arg(long, value_name = "N", hide_possible_values = true)]
     #[arg(value_parser = PossibleValuesParser::new(RDB_VERSIONS).try_map(|it| it.parse::<u16>()))]
     rdb_version: Option<u16>,
@@ -194,8 +195,10 @@ impl Export {
             Version::REDIS_5 => "Redis 5 or newer, and Valkey",
             Version::REDIS_7 => "Redis 7.0 or newer, and Valkey",
             Version::REDIS_7_4 => "Redis 7.4 or newer; Valkey 9 needs --rdb-version 80",
+            Version::REDIS_8_6 => "Redis 8.6 or newer; another server needs its own --rdb-version",
             Version::REDIS_8_8 => "Redis 8.8 or newer; another server needs its own --rdb-version",
-            Version::VALKEY_9 => "Valkey 9 or newer",
+            Version::VALKEY_9 => "Valkey 9 or newer; 9.1.0 to 9.1.2 need --rdb-version 910",
+            Version::VALKEY_9_1_0 => "Valkey 9.1 or newer",
             _ => "Redis 7.2 or newer, and Valkey",
         };
         note(format_args!("exported {progress}, for {readers}"));
