@@ -33,6 +33,7 @@ pub struct Shared {
     /// No replica has made a longer [promise](crate::raft::promise). One that is reopened keeps this one.
     pub promised_until: Mutex<Option<BootTime>>,
     pub draws: AtomicU64,
+    pub replay: crate::state::ReplayMode,
     /// The size of the databases that share `maxmemory`, as far as this node knows it, and the highest value so far.
     pub database_bytes: AtomicU64,
     pub database_bytes_peak: AtomicU64,
@@ -61,6 +62,7 @@ impl Shared {
             replicas: AtomicUsize::new(0),
             promised_until: Mutex::default(),
             draws: AtomicU64::new(0),
+            replay: Default::default(),
             database_bytes: AtomicU64::new(0),
             database_bytes_peak: AtomicU64::new(0),
             creating: tokio::sync::Mutex::default(),

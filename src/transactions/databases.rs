@@ -28,7 +28,8 @@ use crate::service::Transactions;
 use crate::shard_client::{LeaderReplies, RequestSlot, Resend, Submission};
 use crate::state::strings::Strings;
 use crate::state::{
-    Abort, Checkpointed, EventFilter, Header, Language, Layers, LeaderRequest, Page, SharedLayers, run_without_effect,
+    Abort, Checkpointed, EventFilter, Header, Language, Layers, LeaderRequest, Page, ReplayMode, SharedLayers,
+    run_without_effect,
 };
 
 /// No group in a ring has this ID.
@@ -119,6 +120,10 @@ impl Transactions {
         }
         quota::update_databases(self).await;
         Ok(())
+    }
+
+    pub fn replay_mode(&self) -> ReplayMode {
+        self.shared.replay.clone()
     }
 
     /// The largest size that this node has seen of the databases that share `maxmemory`, including `bytes`.

@@ -102,6 +102,7 @@ impl Group {
             limits: host.node().env.settings().limits(true),
             bytes_max: config.limits.message_bytes_max as usize / 4,
             script_time_max: config.timing.request_timeout(),
+            replay: host.shared.replay.clone(),
             stopwatch: Box::new(move || began.elapsed()),
             task_monitor: has_files.then(|| Box::new(AbortRecord::new(&config.data_dir, host.group)) as _),
             redis,

@@ -8,7 +8,6 @@ use kv_cli_runtime::page_file::{CollectionBuilder, LARGE_BYTES, describe_tempora
 use kv_cli_runtime::{CliError, Progress, note, now_ms};
 use kv_rdb::{Error, Item, Reader, Value as Decoded};
 
-use crate::aof::times;
 use crate::dataset::{Emit, Found, Overview, ReadKeys};
 use crate::entry::{Data, Value};
 use crate::mapping::Mapping;
@@ -88,7 +87,7 @@ pub(crate) fn check(
             Error::TrailingData => {
                 format!("\nGive several RDB files as separate arguments. For an append-only file (AOF), {AOF_ADVICE}")
             }
-            Error::Io(_) | Error::Checksum => String::new(),
+            Error::Io(_) | Error::Checksum | Error::Refused(_) => String::new(),
             _ => format!("\n{SERVER_ADVICE}"),
         };
         CliError::file(path, format!("invalid RDB file at byte {offset}: {error}; nothing was written{advice}"))
@@ -126,32 +125,30 @@ pub(crate) fn check(
     Ok(reader.offset())
 }
 
-/// Returns whether `emit` took all keys. If it `postpones` the expiry [`times`], it also emits expired keys.
+/// Returns whether `emit` took all keys.
 pub(crate) fn read_keys(
     input: impl BufRead,
     mapping: &Mapping,
     layout: Layout,
-    postpones: bool,
+    keeps_expired: bool,
     emit: Emit,
 ) -> Result<bool, Error> {
     let mut reader = layout.reader(input)?;
-    let adjust = |contents| if postpones { times::postpone_fields(contents) } else { contents };
     loop {
         let mut builder = CollectionBuilder::default();
-        let Some(item) = reader.next_item(&mut |part| Ok(builder.add(adjust(part)).map(drop)?))? else {
+        let Some(item) = reader.next_item(&mut |part| Ok(builder.add(part).map(drop)?))? else {
             return Ok(true);
         };
         let Item::Key { database, name, expires_ms, value } = item else { continue };
         if !mapping.includes(database) {
             continue;
         }
-        let expires_ms = if postpones { expires_ms.map(times::postpone) } else { expires_ms };
         let live = |data| Found::Value(Value { data, expires_ms });
         let found = match value {
-            _ if expires_ms.is_some_and(|at_ms| at_ms <= now_ms()) => Found::Gone,
+            _ if !keeps_expired && expires_ms.is_some_and(|at_ms| at_ms <= now_ms()) => Found::Gone,
             Decoded::String(bytes) => live(Data::String { bytes, metadata: None }),
-            Decoded::Collection(contents) if builder.is_empty() => live(Data::Collection(adjust(contents))),
-            Decoded::Collection(last) => live(Data::Large(builder.add(adjust(last))?)),
+            Decoded::Collection(contents) if builder.is_empty() => live(Data::Collection(contents)),
+            Decoded::Collection(last) => live(Data::Large(builder.add(last)?)),
             Decoded::Unsupported(what) => Found::Skipped(format!("KV does not support {what}")),
         };
         if !emit(mapping.key_of(database, name), found) {

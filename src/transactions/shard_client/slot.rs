@@ -202,6 +202,7 @@ impl RequestSlot {
                 // A request may exceed its shard's window. All shards share a budget for the excess.
                 let _excess = match bytes.saturating_sub(client.window_bytes) {
                     0 => None,
+                    _ if group.settings.replay.is_on() => None,
                     excess => group.host.shared.large_requests.acquire_many(excess as u32).await.ok(),
                 };
                 // After a failure the slot stays pending, because the request may still arrive.
@@ -214,7 +215,7 @@ impl RequestSlot {
 
     #[inline]
     fn check(&self, request: &LeaderRequest, kind: Kind, options: &Options) -> Result<Requirements, Failure> {
-        let bytes_max = self.group.settings.bytes_max;
+        let bytes_max = self.group.settings.current_bytes_max();
         if request.steps.len() > bytes_max {
             return Err(Failure::Invalid(format!(
                 "the request exceeds {bytes_max} bytes (a quarter of limits.message_bytes_max); nothing was written"

@@ -48,7 +48,8 @@ impl From<PageError> for Abort {
 
 impl Abort {
     pub fn into_outcome(self, settings: &Settings) -> Outcome {
-        let Settings { node, bytes_max, .. } = *settings;
+        let node = settings.node;
+        let bytes_max = settings.current_bytes_max();
         let reason = match self {
             Abort::Deferred => "it did not run the search; try again".into(),
             Abort::NeedsStoredRecords => "it did not run the request; try again".into(),

@@ -579,7 +579,7 @@ fn run_step(
     let progress = strings::put_with(out, |out| execute(&request.context, step, transaction, out));
     transaction.end_step(progress.is_ok());
     let progress = progress?;
-    if out.len() - start > transaction.settings.bytes_max { Err(Abort::TooLarge) } else { Ok(progress) }
+    if out.len() - start > transaction.settings.current_bytes_max() { Err(Abort::TooLarge) } else { Ok(progress) }
 }
 
 fn is_spent() -> bool {

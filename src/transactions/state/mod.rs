@@ -25,6 +25,7 @@ mod locks;
 pub mod native;
 mod pages;
 mod record;
+mod replay_mode;
 mod request;
 pub mod resharding;
 mod settings;
@@ -52,6 +53,7 @@ pub use layers::{
 };
 pub use locks::{Lock, Receipt, Transfer};
 pub use record::StoredRecord;
+pub use replay_mode::ReplayMode;
 pub use request::{Attempt, Language, LeaderRequest, Outcome, WaitMode};
 pub use settings::{Input, RedisSteps, Settings};
 pub use time::{SKEW_MS_MAX, Stopwatch};

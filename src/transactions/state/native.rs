@@ -241,7 +241,7 @@ fn run_call(call: Call, transaction: &mut Transaction) -> Result<Answer, Error> 
                 check_covers(context.as_ref())?;
             }
             let expires_ms = expires_ms.or(ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms)));
-            let is_live = expires_ms.is_none_or(|at| at > now_ms);
+            let is_live = expires_ms.is_none_or(|at| at > transaction.expired_until_ms());
             transaction.set(&key.name, is_live.then(|| Record::string(value, metadata, expires_ms)))?;
         }
         Operation::Delete { context, .. } => {
@@ -297,7 +297,7 @@ fn run_edit(
     let mut state = KeyState::new(key.clone(), values_of(stored, transaction)?, None)
         .with_environment(Environment { pages, ..transaction.environment() });
     let old = paged.and_then(|paged| Some((paged, state.string()?.clone())));
-    let edited = state.execute(&edit, settings.interpret, &settings.limits, transaction.now_ms())?;
+    let edited = state.execute(&edit, settings.interpret, &settings.limits, transaction.expired_until_ms())?;
     if !state.is_changed() {
         return Ok(edited);
     }

@@ -46,7 +46,7 @@ impl PageSource for LimitedPages {
 
 impl Transaction {
     pub(super) fn pages_of(&self, tree: u64) -> Arc<dyn PageSource> {
-        let (layers, bytes_max) = (self.layers.clone(), self.settings.bytes_max);
+        let (layers, bytes_max) = (self.layers.clone(), self.settings.current_bytes_max());
         Arc::new(LimitedPages {
             layers,
             tree: self.tree_key(tree),

@@ -13,6 +13,7 @@ use super::abort::Abort;
 use super::cancellations::Cancellations;
 use super::hash_slots::Counters;
 use super::indexes::TaskMonitor;
+use super::replay_mode::ReplayMode;
 use super::time::Stopwatch;
 use super::transaction::{Progress, Transaction};
 
@@ -42,6 +43,7 @@ pub struct Settings {
     /// The limit on a transaction's changes, and on its reply.
     pub bytes_max: usize,
     pub script_time_max: Duration,
+    pub replay: ReplayMode,
     pub stopwatch: Stopwatch,
     /// `None` without a data directory.
     pub task_monitor: Option<Box<dyn TaskMonitor>>,
@@ -52,7 +54,7 @@ pub struct Settings {
 impl Settings {
     /// For a whole step, with its indexes. Unlike the limit of scripts, it counts waits for the disk or a CPU.
     pub(crate) fn time_max(&self) -> Duration {
-        4 * self.script_time_max
+        4 * self.current_script_time_max()
     }
 
     pub(super) fn partition_of(&self, name: &[u8]) -> Partition {

@@ -123,6 +123,7 @@ fn settings_with(stopwatch: Stopwatch) -> Arc<Settings> {
         limits: Default::default(),
         bytes_max: 1 << 20,
         script_time_max: Duration::from_secs(5),
+        replay: Default::default(),
         stopwatch,
         task_monitor: None,
         redis: RedisSteps { execute, declared_keys: |_| vec![], likely_key: |_| None },

@@ -378,7 +378,7 @@ impl Transaction {
         for (key, value) in pairs {
             let name = Bytes::copy_from_slice(&keys::parse_record(&key).1);
             let record = StoredRecord::decode(&name, value)?;
-            if !record.is_expired(self.now_ms()) {
+            if !record.is_expired(self.expired_until_ms()) {
                 found.push((name, record));
             }
         }
@@ -420,7 +420,7 @@ impl Transaction {
     fn count_changes(&mut self, bytes: usize) -> Result<(), Abort> {
         self.bytes += bytes;
         allowance::spend(bytes / BYTES_PER_WORK_UNIT)?;
-        if self.bytes > self.settings.bytes_max { Err(Abort::TooLarge) } else { Ok(()) }
+        if self.bytes > self.settings.current_bytes_max() { Err(Abort::TooLarge) } else { Ok(()) }
     }
 
     /// Speeds up the lookups of some keys that are about to be used.

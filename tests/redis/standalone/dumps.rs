@@ -2,6 +2,9 @@
 
 mod aof;
 mod swaps;
+mod versions;
+
+use std::process::Stdio;
 
 use kv_test_support::resp::encode;
 use kv_test_support::wait::{SOON, within};
@@ -18,6 +21,21 @@ impl Server {
         redis.send(&encode(command)).await;
         redis.expect_closed().await;
         self.wait_for_exit().await.success()
+    }
+
+    /// Starts Redis or Valkey in KV's directory.
+    async fn hand_to_redis(&mut self, program: &str, options: &str) -> Redis {
+        let Server { address, directory, process, .. } = self;
+        let mut command = Command::new(program);
+        command.args(["--bind", "127.0.0.1", "--port", port_of(address)]).args(options.split_whitespace());
+        let process = process.insert(Process(command.current_dir(directory).stdout(Stdio::null()).spawn().unwrap()));
+        let is_ready = async || {
+            assert!(process.0.try_wait().unwrap().is_none(), "{program} does not start with {options}");
+            let Ok(mut redis) = Redis::dial(address).await else { return false };
+            redis.ask("PING").await.contains("PONG")
+        };
+        until_true("Redis has loaded its data", is_ready).await;
+        Redis::connect(address).await
     }
 
     /// Another server, which has loaded a copy of the file.

@@ -66,6 +66,9 @@ impl Options {
             "appenddirname" => self.aof_directory = file_name(directive.value()?)?,
             "appendonly" => self.is_aof_enabled = directive.flag()?,
             "aof-load-truncated" => self.aof.allows_cut_tail = directive.flag()?,
+            "aof-load-corrupt-tail-max-size" => {
+                self.aof.corrupt_tail_bytes_max = parse_size(directive.value()?).ok_or("expected a number of bytes")?;
+            }
             "stop-writes-on-bgsave-error" => self.stops_writes = directive.flag()?,
             "proto-max-bulk-len" => {
                 self.bulk_bytes_max = parse_size(directive.value()?).ok_or("expected a size, such as 512mb")?;

@@ -19,7 +19,7 @@ pub fn dump(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let value = match value {
         Value::String(string) => Decoded::String(string),
         Value::PagedString(string) => Decoded::String(string.read_whole()?),
-        Value::Collection(collection) => Decoded::Collection(AnyContents::of(&collection, entry.now_ms())?),
+        Value::Collection(collection) => Decoded::Collection(AnyContents::of(&collection, entry.expired_until_ms)?),
     };
     Ok(Reply::Bulk(payload::encode(&value).map_err(to_command_error)?))
 }

@@ -23,6 +23,7 @@ pub(super) const INVALID_COUNT: &str = "Number of fields must be a positive inte
 
 pub fn expire(arguments: &mut Arguments, entry: &mut Entry, format: TimeFormat) -> CommandResult {
     let now_ms = entry.now_ms();
+    let expired_until_ms = entry.expired_until_ms;
     let reply = entry.update(Hash, |hash| {
         let (at_ms, conditions) = (parse_time(arguments, format, now_ms)?, Conditions::parse_one(arguments));
         let fields = parse_fields(arguments, "Parameter `numFields` should be greater than 0")?;
@@ -30,7 +31,7 @@ pub fn expire(arguments: &mut Arguments, entry: &mut Entry, format: TimeFormat) 
         for_each(hash, fields, |hash, field, current_ms| {
             Ok(match conditions.allows(current_ms, at_ms) {
                 false => UNCHANGED,
-                true if at_ms <= now_ms => hash.remove_member(field).map(|_| DELETED)?,
+                true if at_ms <= expired_until_ms => hash.remove_member(field).map(|_| DELETED)?,
                 true => hash.set_field_expiry(field, Some(at_ms)).map(|()| CHANGED)?,
             })
         })

@@ -60,7 +60,7 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(arguments: &mut Arguments<'a>, now_ms: u64) -> CommandResult<Options<'a>> {
+    fn parse(arguments: &mut Arguments<'a>, now_ms: u64, expired_until_ms: u64) -> CommandResult<Options<'a>> {
         let (mut options, sets) = (Options::default(), arguments.command() == "hsetex");
         let (flag, flag_change) = if sets { ("KEEPTTL", TtlChange::Keep) } else { ("PERSIST", TtlChange::Clear) };
         let only_one = |names: &str| CommandError::other(format!("Only one of {names} arguments can be specified"));
@@ -83,7 +83,8 @@ impl<'a> Options<'a> {
                 _ if arguments.rest().is_empty() => return Err(CommandError::other("missing expire time")),
                 (_, Some(format)) => {
                     let at_ms = parse_time(arguments, format, now_ms)?;
-                    options.ttl = Some(if at_ms > now_ms { TtlChange::Set(at_ms) } else { TtlChange::Delete });
+                    options.ttl =
+                        Some(if at_ms > expired_until_ms { TtlChange::Set(at_ms) } else { TtlChange::Delete });
                 }
             }
         }
@@ -119,8 +120,9 @@ fn take_values(hash: &mut Collection, fields: &[Bytes]) -> CommandResult {
 
 pub fn hgetex(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let (now_ms, bytes_max, mut change) = (entry.now_ms(), 2 * entry.collection_bytes_max(), TtlChange::Keep);
+    let expired_until_ms = entry.expired_until_ms;
     let reply = entry.update(Hash, |hash| {
-        let Options { fields, ttl, .. } = Options::parse(arguments, now_ms)?;
+        let Options { fields, ttl, .. } = Options::parse(arguments, now_ms, expired_until_ms)?;
         change = ttl.unwrap_or(TtlChange::Keep);
         if change == TtlChange::Delete {
             return take_values(hash, fields);
@@ -135,7 +137,8 @@ pub fn hgetex(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
 }
 
 pub fn hsetex(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    let Options { fields, ttl, must_exist, key_must_exist } = Options::parse(arguments, entry.now_ms())?;
+    let Options { fields, ttl, must_exist, key_must_exist } =
+        Options::parse(arguments, entry.now_ms(), entry.expired_until_ms)?;
     let (pairs, _) = fields.as_chunks();
     entry.check_elements(fields)?;
     entry.check_additions(Hash, pairs.iter().rev().map(|[field, value]| (&field[..], value.len())))?;

@@ -127,7 +127,7 @@ pub fn increx(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let Some(new) = new else { return Ok(Reply::Array(reply.into())) };
     let has_ttl = entry.record()?.is_some_and(|record| record.expires_ms.is_some());
     let changes_ttl = if has_ttl { options.expiry.is_some() && !options.keeps_ttl } else { expires_ms.is_some() };
-    if changes_ttl && expires_ms.is_some_and(|at_ms| at_ms <= entry.now_ms()) {
+    if changes_ttl && expires_ms.is_some_and(|at_ms| at_ms <= entry.expired_until_ms) {
         entry.remove()?;
         entry.events.replacement = Some(Event::None);
     } else {

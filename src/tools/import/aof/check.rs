@@ -13,6 +13,7 @@ use kv_rdb::payload::decode_libraries;
 use kv_wire::tree::FUNCTIONS_BYTES_MAX;
 
 use super::reader::{ReadError, Reader};
+use super::translation::translate;
 use super::{Aof, AofOptions, Role, Section, Target, Words, database_at, destination, second_database, swap};
 use crate::dataset::{Emit, Libraries, Overview, ReadKeys};
 use crate::mapping::Mapping;
@@ -25,7 +26,7 @@ struct Check<'a> {
     commands: u64,
     /// The database in which the keys of each swapped one started.
     origins: BTreeMap<u32, u32>,
-    has_indexes: bool,
+    warnings: BTreeSet<&'static str>,
 }
 
 impl Aof {
@@ -37,24 +38,34 @@ impl Aof {
     ) -> Result<(Aof, Overview, ReadKeys), CliError> {
         let mapping = Mapping::default();
         let overview = Overview::new(mapping.clone());
-        let mut check =
-            Check { options: &options, target, overview, commands: 0, origins: BTreeMap::new(), has_indexes: false };
+        let mut check = Check {
+            options: &options,
+            target,
+            overview,
+            commands: 0,
+            origins: BTreeMap::new(),
+            warnings: BTreeSet::new(),
+        };
         let mut preamble = None;
         let mut sections = vec![];
         for (index, path) in paths.iter().enumerate() {
             let in_file = |error| CliError::file(path, error);
             let mut start = 0;
-            if index == 0 && has_preamble(path).map_err(in_file)? {
+            let head = head_of(path).map_err(in_file)?;
+            if index == 0 && kv_rdb::has_magic(&head) {
                 let input = BufReader::new(File::open(path).map_err(in_file)?);
                 start = rdb::check(input, None, path, Layout::Preamble, &mut check.overview)?;
+                if kv_rdb::is_compressed(&head) {
+                    start = path.metadata().map_err(in_file)?.len();
+                }
                 preamble = Some(path.clone());
             }
             let end = check.commands_of(path, start, index + 1 == paths.len())?;
             sections.push(Section { path: path.clone(), start, end });
         }
-        let Check { mut overview, commands, origins, has_indexes, .. } = check;
-        if has_indexes {
-            note("warning: search indexes are left out; run their FT.CREATE again");
+        let Check { mut overview, commands, origins, warnings, .. } = check;
+        for warning in warnings {
+            note(format_args!("warning: {warning}"));
         }
         let destinations = BTreeMap::from_iter(origins.into_iter().map(|(database, origin)| (origin, database)));
         overview.databases.extend(destinations.keys());
@@ -73,12 +84,17 @@ impl Aof {
         };
         Ok((aof, overview, Box::new(read)))
     }
+
+    /// If so, even the expired keys of the preamble must be loaded.
+    pub fn has_commands(&self) -> bool {
+        self.commands > 0
+    }
 }
 
-fn has_preamble(path: &Path) -> io::Result<bool> {
+fn head_of(path: &Path) -> io::Result<Vec<u8>> {
     let mut head = vec![];
     File::open(path)?.take(9).read_to_end(&mut head)?;
-    Ok(kv_rdb::has_magic(&head))
+    Ok(head)
 }
 
 impl Check<'_> {
@@ -96,13 +112,14 @@ impl Check<'_> {
                 Ok(Some(command)) => command,
                 Ok(None) if !is_in_transaction => return Ok(end),
                 Ok(None) | Err(ReadError::Cut) => return self.accept_cut(path, end, is_last),
-                Err(ReadError::Invalid(reason)) => return Err(refuse(reason)),
+                Err(ReadError::Malformed) => return self.accept_corrupt_tail(path, offset, is_last).map(|()| end),
+                Err(ReadError::Other(reason)) => return Err(refuse(reason)),
             };
             match Role::of(&command[0]) {
                 Role::Multi => is_in_transaction = true,
                 Role::Exec => is_in_transaction = false,
                 Role::Swap | Role::Function => deferred.push(command),
-                role => self.note_command(role, &command).map_err(refuse)?,
+                role => self.note_command(role, command).map_err(refuse)?,
             }
             if !is_in_transaction {
                 end = reader.offset;
@@ -125,18 +142,41 @@ impl Check<'_> {
         Ok(end)
     }
 
-    fn note_command(&mut self, role: Role, command: &Words) -> Result<(), String> {
+    /// `offset` is the start of the malformed command.
+    fn accept_corrupt_tail(&self, path: &Path, offset: u64, is_last: bool) -> Result<(), CliError> {
+        let tail = path.metadata().map_err(|error| CliError::file(path, error))?.len().saturating_sub(offset);
+        let finding = format!("the format is invalid at byte {offset}, {tail} bytes before its end");
+        if is_last && tail < self.options.corrupt_tail_bytes_max {
+            let directive = "aof-load-corrupt-tail-max-size";
+            note(format_args!("warning: {}: {finding}, which {directive} leaves out", path.display()));
+            return Ok(());
+        }
+        let mut reason = format!("{finding}; nothing was loaded. redis-check-aof can repair a copy of the file");
+        if is_last {
+            reason += &format!(", and `aof-load-corrupt-tail-max-size {}` loads what precedes the damage", tail + 1);
+        }
+        Err(CliError::file(path, reason))
+    }
+
+    fn note_command(&mut self, role: Role, command: Words) -> Result<(), String> {
         let databases: &mut BTreeSet<u32> = &mut self.overview.databases;
         match role {
             Role::Select => {
-                databases.insert(database_at(command, 1)?);
+                databases.insert(database_at(&command, 1)?);
                 return Ok(());
             }
-            Role::Move | Role::Copy => databases.extend(second_database(command)?),
-            Role::Index => self.has_indexes = true,
-            Role::Data if !self.target.supports(command) => {
-                let name = command[0][..command[0].len().min(64)].escape_ascii();
-                return Err(format!("the command '{name}' is unknown, or has the wrong number of arguments"));
+            Role::Move | Role::Copy => databases.extend(second_database(&command)?),
+            Role::Index => _ = self.warnings.insert("search indexes are left out; run their FT.CREATE again"),
+            Role::Bless => _ = self.warnings.insert("the marks of BLESS are left out, so those keys can be evicted"),
+            Role::Data => {
+                let name = command[0].slice(..command[0].len().min(64));
+                if !translate(command).all(|translated| self.target.supports(&translated)) {
+                    return Err(format!(
+                        "the command '{}' is unknown, or has arguments that KV does not support. Delete the keys whose \
+                         type or feature KV lacks, and send BGREWRITEAOF to Redis",
+                        name.escape_ascii()
+                    ));
+                }
             }
             _ => {}
         }

@@ -3,16 +3,16 @@
 //! 1. The [`manifest`] names the files. The first one may start with an RDB file, the preamble.
 //! 2. The `check` reads all files before anything is written. It finds a cut tail and unknown commands, and collects
 //!    the function libraries.
-//! 3. The caller copies the keys of the preamble, and the `replay` runs the commands.
+//! 3. The caller copies the keys of the preamble, and the `replay` runs the commands, some after a `translation`.
 //!
-//! A later command may extend a TTL that has passed by now, so no key may expire during the load. All expiry `times`
-//! are therefore postponed by centuries, and the replay ends by setting them back.
+//! A later command may extend a TTL that has passed by now, so no key may expire during the load. The node is
+//! therefore in its [replay mode](Target::set_replaying) during the third step.
 
 mod check;
 pub mod manifest;
 mod reader;
 mod replay;
-pub(crate) mod times;
+mod translation;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -32,6 +32,10 @@ pub trait Target {
     /// The name by which `EVALSHA` calls a script.
     fn digest_of(&self, script: &[u8]) -> String;
 
+    /// While this is set, nothing expires, and a command may exceed the limits of a transaction. The caller sets it
+    /// before it copies the preamble of an AOF that [has commands](Aof::has_commands), and the replay clears it.
+    fn set_replaying(&self, is_replaying: bool);
+
     /// Returns a reply for each command. Creates the database if necessary, even for no commands.
     fn run(&self, database: u32, commands: Vec<Words>) -> CliFuture<'_, Vec<Reply>>;
 }
@@ -40,6 +44,8 @@ pub trait Target {
 pub struct AofOptions {
     /// `aof-load-truncated`.
     pub allows_cut_tail: bool,
+    /// `aof-load-corrupt-tail-max-size`.
+    pub corrupt_tail_bytes_max: u64,
     /// The original of each name that `rename-command` has given, in lower case. Redis logs the new name.
     pub original_names: BTreeMap<Vec<u8>, Bytes>,
 }
@@ -75,6 +81,8 @@ enum Role {
     EvalSha,
     /// Concerns a search index, which is left out as from an RDB file.
     Index,
+    /// Protects a key from eviction, which KV cannot do.
+    Bless,
     WithoutEffect,
     Data,
 }
@@ -92,7 +100,8 @@ impl Role {
             b"copy" => Role::Copy,
             b"script" => Role::Script,
             b"evalsha" => Role::EvalSha,
-            b"ping" | b"publish" | b"spublish" => Role::WithoutEffect,
+            b"bless" => Role::Bless,
+            b"ping" | b"publish" | b"spublish" | b"pfdebug" => Role::WithoutEffect,
             _ if name.starts_with(b"ft.") || name.starts_with(b"_ft.") => Role::Index,
             _ => Role::Data,
         }

@@ -15,7 +15,8 @@ const WORD_BYTES_MAX: u64 = 512 << 20;
 pub enum ReadError {
     /// The file ends within a command.
     Cut,
-    Invalid(String),
+    Malformed,
+    Other(String),
 }
 
 pub struct Reader<'a> {
@@ -27,7 +28,7 @@ pub struct Reader<'a> {
 
 impl From<io::Error> for ReadError {
     fn from(error: io::Error) -> ReadError {
-        ReadError::Invalid(error.to_string())
+        ReadError::Other(error.to_string())
     }
 }
 
@@ -50,7 +51,7 @@ impl<'a> Reader<'a> {
         }
         let count = self.length(b'*')?;
         let mut words = (0..count).map(|_| self.word()).collect::<Result<Words, _>>()?;
-        let name = words.first().ok_or_else(malformed)?.to_ascii_lowercase();
+        let name = words.first().ok_or(ReadError::Malformed)?.to_ascii_lowercase();
         words[0] = self.options.original_names.get(&name).cloned().unwrap_or_else(|| name.into());
         Ok(Some(words))
     }
@@ -60,9 +61,9 @@ impl<'a> Reader<'a> {
         let read = (&mut self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut self.line)? as u64;
         self.offset += read;
         match &self.line[..] {
-            [first, ..] if *first != marker => Err(malformed()),
-            [_, digits @ .., b'\r', b'\n'] => number(digits).ok_or_else(malformed),
-            line if line.ends_with(b"\n") || read == LINE_BYTES_MAX => Err(malformed()),
+            [first, ..] if *first != marker => Err(ReadError::Malformed),
+            [_, digits @ .., b'\r', b'\n'] => number(digits).ok_or(ReadError::Malformed),
+            line if line.ends_with(b"\n") || read == LINE_BYTES_MAX => Err(ReadError::Malformed),
             _ => Err(ReadError::Cut),
         }
     }
@@ -70,7 +71,7 @@ impl<'a> Reader<'a> {
     fn word(&mut self) -> Result<Bytes, ReadError> {
         let length = self.length(b'$')?;
         if length > WORD_BYTES_MAX {
-            return Err(ReadError::Invalid(format!("an argument has {length} bytes, which KV cannot store")));
+            return Err(ReadError::Other(format!("an argument has {length} bytes, which KV cannot store")));
         }
         let with_end = length + 2;
         let mut word = Vec::with_capacity(with_end.min(1 << 20) as usize);
@@ -80,13 +81,9 @@ impl<'a> Reader<'a> {
             return Err(ReadError::Cut);
         }
         if !word.ends_with(b"\r\n") {
-            return Err(malformed());
+            return Err(ReadError::Malformed);
         }
         word.truncate(length as usize);
         Ok(word.into())
     }
-}
-
-fn malformed() -> ReadError {
-    ReadError::Invalid("the format is invalid; redis-check-aof can repair a copy of the file".into())
 }

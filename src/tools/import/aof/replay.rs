@@ -6,22 +6,17 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_backup::snapshot::{Snapshot, Stored};
-use kv_cli_runtime::{CliError, CliFuture, count, key_names, note, now_ms};
-use kv_client::{AnyContents, Builder, TypedValue};
-use kv_core::collection::Kind;
-use kv_core::database::database_number;
+use kv_cli_runtime::{CliError, CliFuture, count, note};
 use kv_resp::Reply;
 
 use super::reader::Reader;
-use super::times::{original, postpone_after_script, postpone_command};
+use super::translation::{RECORD_MESSAGE, translate};
 use super::{Aof, Role, Section, Target, Words, database_at, destination, second_database, swap};
 
 /// For all databases together.
 const BATCH_COMMANDS: usize = 2048;
 const BATCH_BYTES: usize = 1 << 20;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-const RECORD_MESSAGE: &str = "xidmprecord";
 
 struct Replay<'a> {
     target: &'a dyn Target,
@@ -38,9 +33,9 @@ struct Replay<'a> {
 
 impl Aof {
     /// Call it after the keys of the preamble are written. Returns the number of commands.
-    pub fn replay<'a>(&'a self, target: &'a dyn Target, databases: &'a [u32], client: Builder) -> CliFuture<'a, u64> {
+    pub fn replay<'a>(&'a self, target: &'a dyn Target, databases: &'a [u32]) -> CliFuture<'a, u64> {
         Box::pin(async move {
-            if self.commands == 0 {
+            if !self.has_commands() {
                 return Ok(0);
             }
             let mut replay = Replay {
@@ -56,7 +51,10 @@ impl Aof {
                 self.replay_section(section, &mut replay).await?;
             }
             replay.flush().await?;
-            replay.restore_times(client).await?;
+            target.set_replaying(false);
+            for database in databases {
+                replay.await_expiry(*database).await?;
+            }
             Ok(self.commands)
         })
     }
@@ -86,7 +84,7 @@ impl Replay<'_> {
         match Role::of(&command[0]) {
             Role::Select => *selected = database_at(&command, 1).map_err(CliError::Usage)?,
             Role::Swap => swap(&mut self.destinations, &command).map_err(CliError::Usage)?,
-            Role::Multi | Role::Exec | Role::Function | Role::Index | Role::WithoutEffect => {}
+            Role::Multi | Role::Exec | Role::Function | Role::Index | Role::Bless | Role::WithoutEffect => {}
             Role::FlushAll => {
                 for database in self.databases {
                     self.add(*database, vec!["flushdb".into()]).await?;
@@ -105,47 +103,17 @@ impl Replay<'_> {
                 let source = command.get(1).and_then(|digest| self.scripts.get(&digest.to_ascii_lowercase()));
                 command[1] = source.cloned().ok_or(CliError::Usage("the AOF calls a script that it lacks".into()))?;
                 command[0] = "eval".into();
-                self.add_script(database, command).await?;
-            }
-            Role::Data => {
-                match &command[0][..] {
-                    b"eval" => {
-                        self.remember_script(&command[1]);
-                        return self.add_script(database, command).await;
-                    }
-                    b"xadd" => return self.add_entry(database, command).await,
-                    b"xtrim" => _ = remove_options(&mut command),
-                    _ => postpone_command(&mut command, now_ms()),
-                }
                 self.add(database, command).await?;
             }
-        }
-        Ok(())
-    }
-
-    /// Redis 6 and older can log a script instead of its effects.
-    async fn add_script(&mut self, database: u32, eval: Words) -> Result<(), CliError> {
-        let postponement = postpone_after_script(&eval);
-        self.add(database, eval).await?;
-        match postponement {
-            Some(command) => self.add(database, command).await,
-            None => Ok(()),
-        }
-    }
-
-    /// Redis logs `XADD IDMP` with the entry's ID, which a client could not send.
-    async fn add_entry(&mut self, database: u32, mut command: Words) -> Result<(), CliError> {
-        let RemovedOptions { idempotency, end } = remove_options(&mut command);
-        let id = command.get(end).cloned().unwrap_or_default();
-        let key = command[1].clone();
-        // Only a repeated message, which has added nothing, is logged without its ID.
-        if !idempotency.is_empty() && id == "*" {
-            return Ok(());
-        }
-        self.add(database, command).await?;
-        // KV derives other message IDs for `IDMPAUTO` than Redis does, so those are of no use.
-        if let [_, producer, message] = &idempotency[..] {
-            self.add(database, vec![RECORD_MESSAGE.into(), key, producer.clone(), message.clone(), id]).await?;
+            Role::Data => {
+                // Redis 6 and older can log a script instead of its effects.
+                if command[0] == "eval" {
+                    self.remember_script(&command[1]);
+                }
+                for translated in translate(command) {
+                    self.add(database, translated).await?;
+                }
+            }
         }
         Ok(())
     }
@@ -212,89 +180,17 @@ impl Replay<'_> {
         Ok(replies)
     }
 
-    /// This deletes the keys and fields whose time has passed.
-    async fn restore_times(&mut self, client: Builder) -> Result<(), CliError> {
-        let mut snapshot = Snapshot::take(&client.connect().await?).await?;
-        while let Some(page) = snapshot.next_page(&|_| true).await? {
-            for (key, stored) in page.items {
-                let Some(database) = database_number(&key.bucket) else { continue };
-                let expires_ms = match &stored {
-                    Stored::Large { collection, expires_ms, .. } => {
-                        let unreadable = |error| CliError::Usage(format!("{}: {error}", key_names::show(&key)));
-                        if collection.open().map_err(unreadable)?.kind() == Kind::Hash {
-                            for part in collection.parts(0) {
-                                self.restore_fields(database, &key.name, &part.map_err(unreadable)?).await?;
-                            }
-                        }
-                        *expires_ms
-                    }
-                    Stored::Values(values) => match &values[0] {
-                        TypedValue::String(value) => value.expires_ms,
-                        TypedValue::Collection { contents, expires_ms, .. } => {
-                            if let Some(contents) = contents {
-                                self.restore_fields(database, &key.name, contents).await?;
-                            }
-                            *expires_ms
-                        }
-                    },
-                };
-                if let Some(at_ms) = expires_ms.and_then(original) {
-                    self.add(database, vec!["pexpireat".into(), key.name, at_ms.to_string().into()]).await?;
-                }
+    /// Waits until the keys whose time has passed are deleted, which a leader does in turns between requests.
+    async fn await_expiry(&self, database: u32) -> Result<(), CliError> {
+        let mut previous = None;
+        loop {
+            let size = self.run(database, vec![vec!["dbsize".into()]]).await?.pop();
+            if size == previous {
+                return Ok(());
             }
-        }
-        self.flush().await
-    }
-
-    async fn restore_fields(&mut self, database: u32, name: &Bytes, contents: &AnyContents) -> Result<(), CliError> {
-        let AnyContents::ExpiringHash(fields) = contents else { return Ok(()) };
-        for (field, _, at_ms) in fields {
-            if let Some(at_ms) = at_ms.and_then(original) {
-                let at_ms = at_ms.to_string().into();
-                let command =
-                    vec!["hpexpireat".into(), name.clone(), at_ms, "fields".into(), "1".into(), field.clone()];
-                self.add(database, command).await?;
-            }
-        }
-        Ok(())
-    }
-}
-
-struct RemovedOptions {
-    /// `IDMP` or `IDMPAUTO` with its arguments, if there was one.
-    idempotency: Words,
-    /// The position after the remaining options.
-    end: usize,
-}
-
-/// Removes those options of `XADD` or `XTRIM` that are valid only in an AOF. Redis logs an approximate trim as an exact
-/// one, but keeps its `LIMIT`, which only an approximate one may have.
-fn remove_options(command: &mut Words) -> RemovedOptions {
-    let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-    let mut idempotency = vec![];
-    let mut is_approximate = false;
-    let mut at = 2;
-    while at + 1 < command.len() {
-        let word = &command[at];
-        if is(word, "limit") && is_approximate {
-            at += 2;
-        } else if is(word, "limit") {
-            command.drain(at..at + 2);
-        } else if is(word, "maxlen") || is(word, "minid") {
-            is_approximate = command[at + 1] == "~";
-            at += if is_approximate || command[at + 1] == "=" { 3 } else { 2 };
-        } else if is(word, "idmp") && at + 2 < command.len() {
-            idempotency = command.drain(at..at + 3).collect();
-        } else if is(word, "idmpauto") {
-            idempotency = command.drain(at..at + 2).collect();
-        } else if word.first().is_some_and(u8::is_ascii_alphabetic) {
-            at += 1;
-        } else {
-            // The entry's ID ends the options.
-            break;
+            previous = size;
         }
     }
-    RemovedOptions { idempotency, end: at }
 }
 
 /// The part of an error reply that the node may log. Redis's errors put arguments in quotes, and a script's may have

@@ -26,6 +26,7 @@ pub struct RdbExport<'a> {
     /// `None` for all databases.
     pub bucket: Option<&'a Name>,
     pub prefix: &'a [u8],
+    /// For [`Encoder::new`], or in a server for [`Encoder::for_server`].
     pub version: Option<Version>,
 }
 
@@ -40,7 +41,7 @@ pub struct RdbBody {
 
 impl RdbExport<'_> {
     pub fn encode<'a>(&'a self, progress: &'a mut Progress) -> CliFuture<'a, RdbBody> {
-        self.encode_in_server(None, Box::new(|| ()), progress)
+        self.encode_with(Encoder::new, None, Box::new(|| ()), progress)
     }
 
     /// Reads the node `serving` in small pages, and calls `on_open` as soon as the snapshots are taken.
@@ -50,9 +51,19 @@ impl RdbExport<'_> {
         on_open: Box<dyn FnOnce() + 'a>,
         progress: &'a mut Progress,
     ) -> CliFuture<'a, RdbBody> {
+        self.encode_with(Encoder::for_server, serving, on_open, progress)
+    }
+
+    fn encode_with<'a>(
+        &'a self,
+        new_encoder: fn(BufWriter<File>, Option<Version>) -> Encoder<BufWriter<File>>,
+        serving: Option<NodeId>,
+        on_open: Box<dyn FnOnce() + 'a>,
+        progress: &'a mut Progress,
+    ) -> CliFuture<'a, RdbBody> {
         Box::pin(async move {
             let file_error = |error| CliError::Usage(describe_temporary_error(error));
-            let mut encoder = Encoder::new(BufWriter::new(tempfile::tempfile().map_err(file_error)?), self.version);
+            let mut encoder = new_encoder(BufWriter::new(tempfile::tempfile().map_err(file_error)?), self.version);
             let zero = self.origin.database_zero().await?;
             let (libraries, mut snapshot) = self.open().await?;
             on_open();

@@ -38,7 +38,8 @@ impl<R: Requester> Executor<R> {
         let layers = self.transaction.layers.lock();
         let header = &layers.speculation.header;
         let cleanup = &self.transaction.cleanup;
-        let of_keys = header.cleanup_due_ms().filter(|_| !cleanup.has_failed);
+        let of_keys =
+            header.cleanup_due_ms().filter(|_| !cleanup.has_failed && !self.transaction.settings.replay.is_on());
         let of_indexes = (header.totals.indexes.tasks > 0).then_some(cleanup.index_tasks_due_ms);
         let due_ms = of_keys.into_iter().chain(of_indexes).chain(layers.speculation.locks.review_due_ms).min();
         drop(layers);
@@ -55,6 +56,7 @@ impl<R: Requester> Executor<R> {
         while self.transaction.header.cleanup_due_ms().is_some_and(|due_ms| due_ms <= self.transaction.now_ms())
             && self.open_bytes() < self.cleanup_bytes_max()
             && !self.transaction.cleanup.has_failed
+            && !self.transaction.settings.replay.is_on()
             && !self.transaction.is_past(turn_end)
         {
             match self.transact(|transaction, _| transaction.clean_up()) {

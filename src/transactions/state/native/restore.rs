@@ -76,7 +76,10 @@ fn add_segment(key: &Key, segment: Segment, transaction: &mut Transaction) -> Re
     let keeps_stored = stored.as_ref().is_some_and(|stored| !replaces || is_repeated(stored));
     let expected_version = version_in(since.as_ref(), key, transaction.settings.group)?;
     let has_changed = since.is_some() && !keeps_stored && expected_version != stored.map_or(0, |it| it.version);
-    if keeps_stored || has_changed || !replaces && expires_ms.is_some_and(|at_ms| at_ms <= transaction.now_ms()) {
+    if keeps_stored
+        || has_changed
+        || !replaces && expires_ms.is_some_and(|at_ms| at_ms <= transaction.expired_until_ms())
+    {
         if let Some(Staged { tree, .. }) = earlier {
             transaction.discard_tree(tree)?;
             transaction.put(staged_key, Bytes::new())?;

@@ -93,7 +93,7 @@ impl Transaction {
     /// Returns whether the key existed.
     pub(super) fn change(&mut self, name: &Bytes, record: Option<Record>) -> Result<bool, Abort> {
         let bytes = record.as_ref().map_or(0, |record| record.value.changed_bytes());
-        if bytes > self.settings.bytes_max {
+        if bytes > self.settings.current_bytes_max() {
             return Err(Abort::TooLarge);
         }
         let is_costly_to_change = match record.as_ref().map(|record| &record.value) {
@@ -138,7 +138,7 @@ impl Transaction {
                 None => Value::String(record.value.clone()),
                 Some(tree) => self.decode_paged(record, tree, &mut key)?,
             };
-            if record.is_expired(self.now_ms()) {
+            if record.is_expired(self.expired_until_ms()) {
                 key.is_changed = true;
                 self.wakes_waiters = true;
                 self.decoded.expired += 1;

@@ -46,7 +46,7 @@ impl Transaction {
         }
         let (partition, stored) = self.look_up(&name)?;
         if let Some(stored) = &stored {
-            if stored.tree.is_some() || stored.is_expired(self.now_ms()) {
+            if stored.tree.is_some() || stored.is_expired(self.expired_until_ms()) {
                 return Ok(None);
             }
             if !self.no_touch {

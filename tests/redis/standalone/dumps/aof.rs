@@ -11,14 +11,17 @@ fn commands(text: &str) -> Vec<u8> {
 #[tokio::test]
 async fn no_key_expires_before_the_last_command() {
     let mut server = Server::new();
-    // Both keys of the preamble expired in 1970.
+    // The keys of the preamble expired in 1970.
     let expired = |name: &[u8]| [b"\xfc\x01\0\0\0\0\0\0\0\x00\x01", name, b"\x011"].concat();
+    let list = b"\xfc\x01\0\0\0\0\0\0\0\x01\x01l\x01\x01a".into();
     let preamble =
-        [b"REDIS0009\xfe\x00".to_vec(), expired(b"p"), expired(b"q"), b"\xff\0\0\0\0\0\0\0\0".into()].concat();
+        [b"REDIS0009\xfe\x00".to_vec(), expired(b"p"), expired(b"q"), list, b"\xff\0\0\0\0\0\0\0\0".into()].concat();
     let tail = commands(
-        "PERSIST p; INCR q; SET extended 1 PXAT 5; PEXPIREAT extended 4000000000000 GT; \
+        "PERSIST p; INCR q; PERSIST l; SET extended 1 PXAT 5; PEXPIREAT extended 4000000000000 GT; \
          SET gone 1 EXAT 5; INCR gone; SETEX relative 1000 1; SET far 1 PXAT 9000000000000; \
          HSET h a 1 b 2 c 3; HPEXPIREAT h 5 FIELDS 2 a b; HPEXPIREAT h 4000000000000 GT FIELDS 1 a; \
+         SET century 1 PXAT 1700000000000; PEXPIREAT century 5000000000000 GT; \
+         HSETEX fields PXAT 5 FIELDS 1 a 1; COPY fields copy DB 0; HPEXPIREAT copy 5000000000000 GT FIELDS 1 a; \
          XADD s MAXLEN = 1 LIMIT 10 1-1 limit 1; \
          MULTI; SET moved 1 PXAT 5; MOVE moved 1; SELECT 1; PERSIST moved; EXEC; SWAPDB 1 2; SET last 1",
     );
@@ -27,6 +30,10 @@ async fn no_key_expires_before_the_last_command() {
     let mut redis = server.start(&format!("{AOF} --min-replicas-to-write 1 --requirepass pw")).await;
     redis.expect("AUTH pw; MGET p q extended gone moved", "[1, nil, 1, nil, nil]").await;
     redis.expect("PEXPIRETIME extended", "4000000000000").await;
+    redis.expect("DBSIZE", "9").await;
+    redis.expect("LLEN l", "1").await;
+    redis.expect("PEXPIRETIME century", "5000000000000").await;
+    redis.expect("HPEXPIRETIME copy FIELDS 1 a", "[5000000000000]").await;
     redis.expect("PEXPIRETIME far", "9000000000000").await;
     assert!((1..=1000).contains(&redis.last_reply("TTL relative").await.parse::<i64>().unwrap()));
     redis.expect("HPEXPIRETIME h FIELDS 3 a b c", "[4000000000000, -2, -1]").await;
@@ -43,6 +50,31 @@ async fn a_ttl_that_a_logged_script_sets_does_not_end_during_the_load() {
     let wait = format!(r#"EVAL "{now} local start = now() while now() < start + 1.1 do end" 0"#);
     fs::write(server.path("appendonly.aof"), commands(&format!("{set}; {wait}; PERSIST kept"))).unwrap();
     server.start(AOF).await.expect("MGET kept gone", "[1, nil]").await;
+}
+
+#[tokio::test]
+async fn a_command_may_exceed_the_limits_of_a_transaction() {
+    let mut server = Server::new();
+    // The list has 6 MB, and a transaction may read or write 4 MiB.
+    let push = format!("RPUSH list{}", format!(" {}", "x".repeat(10_000)).repeat(600));
+    let rest = "LREM list 0 absent; COPY list copy; SORT list BY nosort STORE sorted; RENAME copy renamed; \
+                COPY list other DB 2; MOVE list 1; SWAPDB 1 2";
+    fs::write(server.path("appendonly.aof"), commands(&format!("{push}; {rest}"))).unwrap();
+    let options = format!("{AOF} --kv-set limits.message_bytes_max 16777216");
+    server.start(&options).await.expect("COPY sorted again", "-ERR").await;
+    let mut redis = server.start(&options).await;
+    for key in ["0; LLEN renamed", "0; LLEN sorted", "1; LLEN other", "2; LLEN list"] {
+        redis.expect(&format!("SELECT {key}"), "600").await;
+    }
+}
+
+#[tokio::test]
+async fn a_corrupt_tail_is_left_out_up_to_the_configured_size() {
+    let mut server = Server::new();
+    fs::write(server.path("appendonly.aof"), [commands("SET a 1; MULTI; SET b 1"), vec![0; 600]].concat()).unwrap();
+    let options = format!("{AOF} --aof-load-truncated no --aof-load-corrupt-tail-max-size");
+    assert_contains(&server.refusal(&format!("{options} 600")).await, &["aof-load-corrupt-tail-max-size 601"]);
+    server.start(&format!("{options} 601")).await.expect("KEYS *", "[a]").await;
 }
 
 #[tokio::test]

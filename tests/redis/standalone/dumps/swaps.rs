@@ -1,6 +1,5 @@
 //! Redis 8.8 and KV take turns in one directory. A second Redis, which gets every write and never stops, is the model.
 
-use std::process::Stdio;
 use std::time::Duration;
 
 use kv_test_support::programs::named_by;
@@ -87,19 +86,6 @@ impl Swaps {
         }
     }
 
-    async fn start_redis(&mut self, program: &str, options: &str) -> Redis {
-        let Server { address, directory, process, .. } = &mut self.server;
-        let mut command = Command::new(program);
-        command.args(["--bind", "127.0.0.1", "--port", port_of(address)]).args(options.split(' '));
-        *process = Some(Process(command.current_dir(directory).stdout(Stdio::null()).spawn().unwrap()));
-        let is_ready = async || match Redis::dial(address).await {
-            Ok(mut redis) => redis.ask("PING").await.contains("PONG"),
-            Err(_) => false,
-        };
-        until_true("Redis has loaded its data", is_ready).await;
-        Redis::connect(address).await
-    }
-
     /// Any moment is a valid one, so the test does not depend on the timing.
     async fn kill_within(&mut self, time: Duration) {
         tokio::time::sleep(time.mul_f64(self.rng.random())).await;
@@ -114,7 +100,7 @@ async fn swap_back_and_forth(options: &str, seed: u64) {
     let mut swaps = Swaps { server: Server::new(), model: Redis::connect(&model.address).await, rng, writes: 0 };
     let mut start_time = Duration::from_millis(500);
     for swap in 0..SWAPS {
-        let mut redis = swaps.start_redis(&program, options).await;
+        let mut redis = swaps.server.hand_to_redis(&program, options).await;
         swaps.compare(&mut redis, &format!("Redis in swap {swap}")).await;
         swaps.write(&mut redis).await;
         assert!(swaps.server.shut_down("SHUTDOWN").await);
@@ -141,7 +127,7 @@ async fn swap_back_and_forth(options: &str, seed: u64) {
         let needs_dump = !options.contains("appendonly yes") || swaps.rng.random();
         assert!(swaps.server.shut_down(if needs_dump { "SHUTDOWN" } else { "SHUTDOWN NOSAVE" }).await);
     }
-    let mut redis = swaps.start_redis(&program, options).await;
+    let mut redis = swaps.server.hand_to_redis(&program, options).await;
     swaps.compare(&mut redis, "Redis at the end").await;
 }
 

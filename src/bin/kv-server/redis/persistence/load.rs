@@ -1,7 +1,7 @@
 //! Loads a dump or an AOF into a new store. It only reads the files of Redis.
 
 use std::fs::File;
-use std::io::Read;
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 
@@ -19,6 +19,8 @@ use kv_node::NodeHandle;
 use kv_node::redis::script_cache::sha1_hex;
 use kv_resp::Reply;
 use kv_storage::disk::free_bytes;
+use kv_transactions::Transactions;
+use kv_transactions::state::ReplayMode;
 use tokio::sync::{mpsc, oneshot};
 
 use super::files::Files;
@@ -48,7 +50,10 @@ struct Request {
 }
 
 /// Passes commands from the loading thread to the node's event loop.
-struct RemoteTarget(mpsc::Sender<Request>);
+struct RemoteTarget {
+    requests: mpsc::Sender<Request>,
+    mode: ReplayMode,
+}
 
 impl Target for RemoteTarget {
     fn supports(&self, command: &Words) -> bool {
@@ -59,10 +64,14 @@ impl Target for RemoteTarget {
         sha1_hex(script)
     }
 
+    fn set_replaying(&self, is_replaying: bool) {
+        self.mode.set(is_replaying);
+    }
+
     fn run(&self, database: u32, commands: Vec<Words>) -> CliFuture<'_, Vec<Reply>> {
         Box::pin(async move {
             let (done, result) = oneshot::channel();
-            _ = self.0.send(Request { database, commands, done }).await;
+            _ = self.requests.send(Request { database, commands, done }).await;
             result.await.unwrap_or_else(|_| Err("the node has stopped".into())).map_err(CliError::Usage)
         })
     }
@@ -89,18 +98,21 @@ impl Source {
         let mut record = Record::new(directory);
         let files = Files::of(options);
         let is_single_aof = self.path() == files.single_aof;
+        // An AOF without a preamble does not name its server, but a dump beside it does.
+        record.rdb_version = newest_version(self.path()).or_else(|| newest_version(&files.dump));
         record.files = on_thread(async move || KnownFile::read_all(&files.existing()?)).await?;
-        record.rdb_version = needed_version(self.path());
         // An AOF's commands are not repeated after a failure, so they must not meet an election.
         saver.await_keys_digest().await;
 
         let (sender, mut requests) = mpsc::channel(1);
+        let mode = Transactions::of(node).map_err(|failure| failure.to_string())?.replay_mode();
+        let target = RemoteTarget { requests: sender, mode };
         let source = self.clone();
         let aof_options = options.persistence.aof.clone();
         let databases = options.memory.databases;
         let builder = client.clone();
         let mut loading = pin!(on_thread(async move || {
-            let imported = source.import(&RemoteTarget(sender), aof_options, databases, builder).await;
+            let imported = source.import(&target, aof_options, databases, builder).await;
             imported.map_err(|error| error.to_string())
         }));
         let commands = loop {
@@ -151,8 +163,10 @@ impl Source {
         for database in &used {
             target.run(*database, vec![]).await?;
         }
-        let options = WriteOptions { uses_commands: true, ..WriteOptions::default() };
-        let mut scheduler = Scheduler::new(client.clone().connect().await?, options, MAX_IN_FLIGHT).await;
+        let keeps_expired = aof.as_ref().is_some_and(Aof::has_commands);
+        target.set_replaying(keeps_expired);
+        let options = WriteOptions { uses_commands: true, keeps_expired, ..WriteOptions::default() };
+        let mut scheduler = Scheduler::new(client.connect().await?, options, MAX_IN_FLIGHT).await;
         copy::prepare(&mut overview, &mut scheduler).await;
         let progress = &mut Progress::of_keys(overview.keys);
         let keys = Keys::spawn(read)?;
@@ -166,7 +180,7 @@ impl Source {
         let mut loaded = count(report.tally.keys, "key");
         let mut commands = 0;
         if let Some(aof) = aof {
-            commands = aof.replay(target, &used, client).await?;
+            commands = aof.replay(target, &used).await?;
             loaded = format!("{loaded} and {}", count(commands, "command"));
         }
         log::info!("loaded {loaded} from {}", path.display());
@@ -196,14 +210,7 @@ async fn run(database: u32, commands: &[Words], node: &NodeHandle) -> Result<Vec
     kv_redis::replay(node, database, commands).await.map_err(|failure| format!("database {database}: {failure}"))
 }
 
-/// By default, a stream needs Redis 7, and a field TTL has a format that Valkey refuses.
-fn needed_version(path: &Path) -> Option<u16> {
-    const OF_OLD_REDIS: [&[u8]; 2] = [b"5.", b"6."];
-    let mut head = [0; 23];
-    File::open(path).and_then(|mut file| file.read_exact(&mut head)).ok()?;
-    // The first field is the release, after a byte for its length.
-    match head.strip_prefix(b"REDIS0009\xfa\x09redis-ver") {
-        Some(release) => OF_OLD_REDIS.contains(&&release[1..]).then_some(Version::REDIS_5.0),
-        None => head.starts_with(b"VALKEY").then_some(Version::VALKEY_9.0),
-    }
+/// The newest version that the server which has written this file can load.
+fn newest_version(path: &Path) -> Option<u16> {
+    Some(Version::of_writer(BufReader::new(File::open(path).ok()?))?.0)
 }

@@ -109,16 +109,12 @@ impl Writer {
         write().map_err(in_file(&self.directory.path))
     }
 
-    /// Gives up the version of an old Redis once the data needs a newer one.
+    /// Gives up the version of the previous server once the data needs a newer one.
     async fn encode(&self, record: &mut Record, pace: Pace) -> Result<RdbBody> {
-        let version = record.rdb_version.map(Version);
-        let result = self.encode_as(version, pace).await;
-        if result.is_ok() || version != Some(Version::REDIS_5) {
-            return result;
+        let body = self.encode_as(record.rdb_version.map(Version), pace).await?;
+        if record.rdb_version.take_if(|newest| body.version.0 > *newest).is_some() {
+            log::warn!("the dump now has RDB version {}, which the previous server cannot load", body.version.0);
         }
-        let body = self.encode_as(None, pace).await?;
-        log::warn!("the dump now has RDB version {}, which Redis 6 cannot load", body.version.0);
-        record.rdb_version = None;
         Ok(body)
     }
 

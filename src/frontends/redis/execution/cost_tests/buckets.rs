@@ -143,6 +143,7 @@ impl Transactional {
             limits: Limits::default(),
             bytes_max: self.bytes_max,
             script_time_max: self.script_time_max,
+            replay: Default::default(),
             stopwatch: Box::new(self.stopwatch),
             task_monitor: None,
             redis: STEPS,

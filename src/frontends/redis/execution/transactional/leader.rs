@@ -231,7 +231,7 @@ impl StepRun<'_> {
         let invocation = Invocation { source: &source.text, shebang: source.shebang, keys, arguments, protocol, seed };
         let mut room = ScriptCheck::new(source.head(), database.transaction.is_full())?;
         let mut server = ServerCommands::new(inputs, subscriptions.as_ref());
-        let time_max = database.settings.script_time_max;
+        let time_max = database.settings.current_script_time_max();
         let budget = budget
             .get_or_insert_with(|| if allowance::is_limited() { Budget::brief() } else { Budget::timed(time_max) });
         let (is_read_only, steps) = (call.command.access == Access::Read, budget.steps());
@@ -408,7 +408,7 @@ impl Keyspace for WholeBucket<'_, '_> {
     }
 
     fn result_bytes_max(&self) -> usize {
-        self.0.borrow().settings.bytes_max
+        self.0.borrow().settings.current_bytes_max()
     }
 
     fn workers(&self) -> Option<&Workers> {

@@ -46,7 +46,7 @@ impl Entry<'_> {
             Some(stored)
                 if stored.kind() == kind
                     && !stored.has_overdue(self.now_ms())
-                    && !stored.has_expired_fields(self.now_ms()) =>
+                    && !stored.has_expired_fields(self.expired_until_ms) =>
             {
                 command(stored)?
             }
@@ -127,7 +127,7 @@ impl Entry<'_> {
             _ => {}
         }
         let mut collection = contents.to_collection()?;
-        collection.remove_expired_fields(self.now_ms(), usize::MAX)?;
+        collection.remove_expired_fields(self.expired_until_ms, usize::MAX)?;
         let collection = self.adopt(collection)?;
         self.check_supported(&collection)?;
         self.charge(CHANGE_WORK_BYTES * collection.len());
@@ -268,7 +268,7 @@ impl Entry<'_> {
         }
         draft.take_modified();
         draft.put_back_overdue(self.now_ms())?;
-        draft.hide_expired_fields(self.now_ms())?;
+        draft.hide_expired_fields(self.expired_until_ms)?;
         Ok(draft)
     }
 

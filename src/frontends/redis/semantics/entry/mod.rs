@@ -59,6 +59,8 @@ pub struct Entry<'a> {
     wakes_waiters: bool,
     /// Whether every node can read what release 0.1.6 adds.
     pub allows_version_8: bool,
+    /// A deadline up to this has passed. It is the current time, except while an AOF is replayed.
+    pub expired_until_ms: u64,
     pub events: EventDetails,
 }
 
@@ -77,6 +79,7 @@ impl<'a> Entry<'a> {
             page_error: None,
             wakes_waiters: false,
             allows_version_8: false,
+            expired_until_ms: setting.now_ms,
             events: EventDetails::default(),
         }
     }
@@ -196,7 +199,7 @@ impl<'a> Entry<'a> {
         if let Some(ttl) = ttl {
             ttl.mark_written();
         }
-        if expires_ms.is_some_and(|at| at <= self.setting.now_ms) {
+        if expires_ms.is_some_and(|at| at <= self.expired_until_ms) {
             self.state = State::Absent;
         }
     }
