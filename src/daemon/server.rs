@@ -12,6 +12,7 @@ use kv_coordination::api::Service;
 use kv_http::server::Http;
 use kv_listener::Frontend;
 use kv_native::acceptor;
+use kv_node::clients::access::PortPolicy;
 use kv_node::cluster::bootstrap::{Bootstrap, BootstrapError, Ending, SharedHome};
 use kv_node::runtime::env::Env;
 use kv_node::runtime::tasks;
@@ -54,8 +55,15 @@ impl ServeError {
     }
 }
 
-/// Serves Redis clients in place of `resp.listen`, until the receiver changes. Returns the port to advertise.
-pub type OpenRedis<'a> = &'a (dyn Fn(&Frontend, watch::Receiver<bool>) -> io::Result<Option<u16>> + Sync);
+/// Serves Redis clients in place of `resp.listen`, until the receiver changes.
+pub type OpenRedis<'a> = &'a (dyn Fn(&Frontend, watch::Receiver<bool>) -> io::Result<OpenedRedis> + Sync);
+
+pub struct OpenedRedis {
+    /// The port to advertise.
+    pub port: Option<u16>,
+    /// Has the node once Redis clients are served. The HTTP port reports it as ready only then.
+    pub node: watch::Receiver<Option<NodeHandle>>,
+}
 
 /// Runs once the node works. Clients are told that it is starting until the future resolves.
 pub type BeforeClients<'a> = &'a (dyn Fn(NodeHandle) -> Pin<Box<dyn Future<Output = ()> + Send>> + Sync);
@@ -127,12 +135,16 @@ impl Server {
         let (stop, stopped) = watch::channel(false);
         let frontend = Frontend::new(reception.clone(), node, own, stats.clone(), env.clone());
         bootstrap.recall_users(&frontend.guard);
-        let http = Http::start(&resolved, &frontend)?;
+        let mut http_frontend = frontend.clone();
         if let Some(listener) = redis_listener {
             resp::listener::open(&frontend, listener, stopped.clone());
         } else if let Some(open) = open_redis {
-            redis_port = open(&frontend, stopped.clone()).map_err(|error| ListenError::new(Port::Resp, "", error))?;
+            let opened = open(&frontend, stopped.clone()).map_err(|error| ListenError::new(Port::Resp, "", error))?;
+            redis_port = opened.port;
+            http_frontend.node = opened.node;
         }
+        let policy = PortPolicy { limits_secrets: open_redis.is_some(), ..PortPolicy::default() };
+        let http = Http::start(&resolved, &http_frontend, policy)?;
         acceptor::open(&frontend, listener, stopped.clone());
         tasks::spawn(frontend.clone().tick_workload(stopped.clone()));
         frontend.spawn(|frontend| frontend.tend(stopped));

@@ -175,6 +175,23 @@ pub struct Endpoint {
     pub started_ms: u64,
     /// Set if it leads a transactional database 0.
     pub leader_term: Option<u64>,
+    /// `None` if `port` is for all clients. Releases before 0.1.8 cannot decode it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ports: Option<RedisPorts>,
+}
+
+/// The ports of a node whose Redis listeners accept either TLS or plaintext.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RedisPorts {
+    pub plain: Option<u16>,
+    pub tls: Option<u16>,
+}
+
+impl Endpoint {
+    /// A client stays with the kind of connection that it uses, if the node has a port for that.
+    pub fn port_for(&self, is_encrypted: bool) -> u16 {
+        self.ports.and_then(|ports| if is_encrypted { ports.tls } else { ports.plain }).unwrap_or(self.port)
+    }
 }
 
 /// Clients split `+switch-master` at spaces, so a name with spaces could forge its addresses.

@@ -3,8 +3,10 @@
 mod access;
 mod cache;
 mod copies;
+mod directives;
 mod dumps;
 mod migration;
+mod monitoring;
 mod operations;
 mod rehearsal;
 mod shortcuts;
@@ -222,7 +224,7 @@ async fn each_listener_has_its_own_protection() {
     let port = port_of(&address);
     let files =
         "--tls-cert-file certs/localhost.pem --tls-key-file certs/localhost.pem --tls-ca-cert-file certs/ca.crt";
-    let options = format!("--tls-port {port} {files} --tls-cluster yes --unixsocket s --unixsocketperm 600");
+    let options = format!("--tls-port {port} {files} --tls-replication yes --unixsocket s --unixsocketperm 600");
     let mut redis = server.start(&format!("{options} --requirepass pw")).await;
     redis.expect("AUTH pw; SENTINEL GET-MASTER-ADDR-BY-NAME any", &format!("[127.0.0.1, {port}]")).await;
     assert_eq!(fs::metadata(server.path("s")).unwrap().permissions().mode() & 0o777, 0o600);

@@ -11,6 +11,7 @@ use actix_web::web::Data;
 use kv_config::{Config, ListenError, Port};
 use kv_listener::pending::HANDSHAKES_MAX;
 use kv_listener::{Accepted, Frontend};
+use kv_node::clients::access::PortPolicy;
 use kv_wire::net::{self, Detached, Listener};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -31,7 +32,7 @@ pub struct Http {
 
 impl Http {
     /// Opens the port, if one is configured. Until the node is ready, requests that need it get 503.
-    pub fn start(config: &Config, frontend: &Frontend) -> Result<Option<Http>, ListenError> {
+    pub fn start(config: &Config, frontend: &Frontend, policy: PortPolicy) -> Result<Option<Http>, ListenError> {
         let settings = &config.node.http;
         let Some(listen) = &settings.listen else { return Ok(None) };
         let listen_error = |error| ListenError::new(Port::Http, listen, error);
@@ -42,6 +43,7 @@ impl Http {
         let hosts = Hosts::new(&frontend.config, &config.cluster, &frontend.env.settings().failover, address.ip());
         let worker = Worker {
             frontend: frontend.clone(),
+            policy,
             address,
             idle_timeout: Duration::from_millis(config.node.limits.idle_timeout_ms),
             origins: Data::new(Origins(settings.cors_origins.clone())),

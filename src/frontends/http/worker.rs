@@ -14,7 +14,7 @@ use actix_web::middleware::{Next, from_fn};
 use actix_web::web::Data;
 use actix_web::{App, Error};
 use kv_listener::{Accepted, Frontend};
-use kv_node::clients::access::Caller;
+use kv_node::clients::access::{Caller, PortPolicy};
 use kv_node::runtime::tasks;
 use kv_wire::net::{Detached, Stream};
 use tokio::sync::{mpsc, watch};
@@ -36,6 +36,7 @@ const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Worker {
     pub frontend: Frontend,
+    pub policy: PortPolicy,
     pub address: SocketAddr,
     pub idle_timeout: Duration,
     pub origins: Data<Origins>,
@@ -56,7 +57,7 @@ impl Worker {
     }
 
     async fn run(self, index: usize, mut connections: mpsc::UnboundedReceiver<Accepted<Detached>>) {
-        let Worker { frontend, address, idle_timeout, origins, hosts, readiness, history, stop } = self;
+        let Worker { frontend, policy, address, idle_timeout, origins, hosts, readiness, history, stop } = self;
         if index == 0 {
             tasks::spawn(history.clone().into_inner().record(frontend.clone()));
         }
@@ -91,7 +92,7 @@ impl Worker {
 
         while let Some(Accepted { stream, from, slot, mut eviction }) = connections.recv().await {
             let Ok(stream) = stream.attach().inspect_err(|error| frontend.lost(NAME, from, error)) else { continue };
-            let caller = Caller::new(&frontend.guard, NAME, from, &stream);
+            let caller = Caller::with_policy(&frontend.guard, NAME, from, &stream, policy);
             next_auth.set(Some(ConnectionAuth::new(caller, ConnectionPermit::Pending { _slot: slot })));
             let connection = Box::pin(service.call((stream, Protocol::Http1, Some(from))));
             let frontend = frontend.clone();

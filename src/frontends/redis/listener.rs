@@ -210,11 +210,16 @@ impl Incoming {
 
     fn policy(&self) -> PortPolicy {
         if self.shared.standalone.is_some() {
-            return PortPolicy { allows_plaintext: true, allows_anonymous: true, ignores_certificates: true };
+            return PortPolicy {
+                allows_plaintext: true,
+                allows_anonymous: true,
+                ignores_certificates: true,
+                limits_secrets: false,
+            };
         }
         let allows_plaintext = self.frontend.env.settings().redis_port.plaintext;
         let allows_anonymous = allows_plaintext && self.frontend.config.resp.password.is_some();
-        PortPolicy { allows_plaintext, allows_anonymous, ignores_certificates: false }
+        PortPolicy { allows_plaintext, allows_anonymous, ..PortPolicy::default() }
     }
 
     fn is_refused_by_protected_mode(&self) -> bool {

@@ -88,6 +88,8 @@ struct Delivery {
     messages: VecDeque<Publication>,
     /// Newer topics do not get these messages, because their publisher may skip the following ones.
     version_max: FilterVersion,
+    /// Limits the receivers to those with TLS, or to those without.
+    is_encrypted: Option<bool>,
     /// The last pattern that has been tried for it, or `Unbounded` if it has not been begun.
     after: Bound<Bytes>,
     /// For each message, including those that are done.
@@ -98,6 +100,12 @@ struct Delivery {
 }
 
 impl Delivery {
+    fn new(messages: Vec<Publication>, version_max: FilterVersion, on_done: Box<dyn FnOnce(Vec<u64>) + Send>) -> Self {
+        let receivers = vec![0; messages.len()];
+        let messages = messages.into();
+        Delivery { messages, version_max, is_encrypted: None, after: Bound::Unbounded, receivers, cost: 0, on_done }
+    }
+
     fn weight(&self) -> usize {
         self.messages.iter().map(Publication::weight).sum()
     }
@@ -110,6 +118,9 @@ impl Delivery {
         let Publication { channel, payload, .. } = &self.messages[0];
         let index = self.receivers.len() - self.messages.len();
         for mailbox in topic.subscribers.values() {
+            if self.is_encrypted.is_some_and(|is_encrypted| is_encrypted != mailbox.caller().is_encrypted()) {
+                continue;
+            }
             if !may_see(&mailbox.caller(), channel, Some(payload)) {
                 close_unless_allowed(mailbox, Need::SeeChannel(channel));
                 continue;
@@ -194,9 +205,17 @@ impl Broker {
         backlog_bytes_max: usize,
         on_done: impl FnOnce(Vec<u64>) + Send + 'static,
     ) {
-        let (receivers, on_done) = (vec![0; messages.len()], Box::new(on_done));
-        let mut delivery =
-            Delivery { messages: messages.into(), version_max, after: Bound::Unbounded, receivers, cost: 0, on_done };
+        self.start(Delivery::new(messages, version_max, Box::new(on_done)), backlog_bytes_max);
+    }
+
+    /// Delivers a message with an address, which suits only the subscribers with TLS or only those without.
+    pub(super) fn announce(&self, message: Publication, is_encrypted: bool, backlog_bytes_max: usize) {
+        let mut delivery = Delivery::new(vec![message], FilterVersion::MAX, Box::new(drop));
+        delivery.is_encrypted = Some(is_encrypted);
+        self.start(delivery, backlog_bytes_max);
+    }
+
+    fn start(&self, mut delivery: Delivery, backlog_bytes_max: usize) {
         let is_next = delivery.messages.is_empty() || self.backlog_since().is_none();
         if is_next && self.advance(&mut delivery) {
             return delivery.finish();

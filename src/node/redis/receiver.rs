@@ -69,7 +69,7 @@ impl NodeHandle {
         self.redis.broker.deliver(messages, FilterVersion::MAX, self.backlog_bytes_max(), on_done);
     }
 
-    fn backlog_bytes_max(&self) -> usize {
+    pub(super) fn backlog_bytes_max(&self) -> usize {
         self.config.node.limits.link_queue_bytes_max as usize
     }
 }

@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -16,11 +17,12 @@ use kv_core::ring::StandIn;
 use kv_core::sort::ColdSort;
 use kv_core::sync::lock;
 use kv_wire::boxed;
-use kv_wire::peer::{Endpoint, PeerRequest, PeerResponse, TopicKind, is_master_name};
+use kv_wire::peer::{Endpoint, PeerRequest, PeerResponse, RedisPorts, TopicKind, is_master_name};
 use kv_wire::publication::Publication;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::Feature;
 use super::broker::SWITCH_CHANNEL;
 use super::slots::LatestSlots;
 use crate::NodeHandle;
@@ -51,6 +53,11 @@ impl Topology {
         self.0.iter().find(|endpoint| endpoint.node == node)
     }
 
+    /// With the [port](Endpoint::port_for) of each node that such a client must use.
+    pub fn for_client(&self, is_encrypted: bool) -> Topology {
+        Topology(self.0.iter().map(|node| Endpoint { port: node.port_for(is_encrypted), ..node.clone() }).collect())
+    }
+
     /// The only leader of database 0, or else the node that has run longest, so that a returning node moves no client.
     pub fn master(&self) -> &Endpoint {
         self.0.iter().min_by_key(|node| (Reverse(node.leader_term), node.started_ms)).unwrap_or(&self.0[0])
@@ -60,6 +67,9 @@ impl Topology {
 #[derive(Default)]
 pub struct Discovery {
     pub slots: LatestSlots,
+    pub ports: OnceLock<RedisPorts>,
+    /// `tls-replication`, with which a real sentinel names the TLS port even to a client that asks without TLS.
+    pub has_tls_master: AtomicBool,
     config: OnceLock<FailoverConfig>,
     state: Mutex<State>,
     /// When the last shared lookup ended, and the peers that it asked.
@@ -88,6 +98,11 @@ impl Discovery {
         self.config.get().is_none_or(|config| config.cluster_commands)
     }
 
+    /// Whether a Sentinel client is sent to the TLS port.
+    pub fn names_tls_port(&self, is_encrypted: bool) -> bool {
+        is_encrypted || self.has_tls_master.load(Ordering::Relaxed)
+    }
+
     pub fn master_names(&self) -> &[String] {
         self.config.get().map_or(&[], |config| &config.master_names)
     }
@@ -99,8 +114,15 @@ impl NodeHandle {
     pub fn advertise_redis(&self, config: FailoverConfig, bound_port: u16, mut stop: watch::Receiver<bool>) {
         let (node, store, started_ms) = (self.config.node.id, self.start.store, self.env.wall_ms());
         let address = self.redis.discovery.config.get_or_init(|| config).address(&self.config.node, bound_port);
-        lock(&self.redis.discovery.state).own =
-            address.map(|(host, port)| Endpoint { node, store, host, port, started_ms, leader_term: None });
+        lock(&self.redis.discovery.state).own = address.map(|(host, port)| Endpoint {
+            node,
+            store,
+            host,
+            port,
+            started_ms,
+            leader_term: None,
+            ports: None,
+        });
         let handle = self.clone();
         tasks::spawn(async move {
             let mut users_version = 0;
@@ -169,7 +191,7 @@ impl NodeHandle {
         // The others learn the master name too, but their answers are awaited only if they are needed.
         let other_responses = ask(others);
         let mut nodes = Vec::from_iter(ask(preferred).await.into_iter().filter_map(endpoint));
-        nodes.extend(self.serve_endpoint(master_name));
+        nodes.extend(self.own_endpoint(master_name));
         if !nodes.iter().any(|endpoint| is_preferred(&endpoint.store)) {
             nodes.extend(other_responses.await.into_iter().filter_map(endpoint));
         }
@@ -180,6 +202,14 @@ impl NodeHandle {
     }
 
     pub(crate) fn serve_endpoint(&self, master_name: Option<String>) -> Option<Endpoint> {
+        let mut own = self.own_endpoint(master_name)?;
+        if !self.redis.gate.allows(Feature::Version10) {
+            own.ports = None;
+        }
+        Some(own)
+    }
+
+    fn own_endpoint(&self, master_name: Option<String>) -> Option<Endpoint> {
         let own = {
             let mut state = lock(&self.redis.discovery.state);
             if let Some(name) = master_name.filter(|name| is_master_name(name)) {
@@ -198,7 +228,8 @@ impl NodeHandle {
         if is_leaving && self.env.settings().failover.redirects {
             return None;
         }
-        (!self.is_cut_off()).then_some(Endpoint { leader_term, ..own })
+        let ports = self.redis.discovery.ports.get().copied();
+        (!self.is_cut_off()).then_some(Endpoint { leader_term, ports, ..own })
     }
 
     /// Whether Cluster clients are given one primary, which is the [master](Topology::master).
@@ -223,6 +254,16 @@ impl NodeHandle {
         !self.ring.load().can_serve_default(|store| *store == self.start.store || reached.contains(store))
     }
 
+    /// The fewest primaries that this node reaches for any partition, counting itself.
+    pub fn reachable_copies(&self) -> usize {
+        let reached = self.inner.health.load();
+        let view = self.ring.load();
+        let members = view.ring.members().iter();
+        let is_up = Vec::from_iter(members.map(|it| it.store == self.start.store || reached.contains(&it.store)));
+        let copies = |owners: &[u16]| owners.iter().filter(|owner| is_up[usize::from(**owner)]).count();
+        view.ring.slices().iter().map(|slice| copies(&slice.owners)).min().unwrap_or(0)
+    }
+
     /// Jedis relies on the announcements alone, so a lookup that a later one has overtaken must not be returned.
     fn adopt_topology(&self, number: u64, topology: Topology) -> Topology {
         let (discovery, is_watched) = (&self.redis.discovery, self.is_master_watched());
@@ -230,13 +271,20 @@ impl NodeHandle {
         if let Some((_, newer)) = state.latest.as_ref().filter(|(latest, _)| *latest > number) {
             return newer.clone();
         }
-        if let Some((_, previous)) = state.latest.replace((number, topology.clone())).filter(|_| is_watched)
-            && let [old, new] = [previous.master(), topology.master()].map(|to| format!("{} {}", to.host, to.port))
-            && old != new
-        {
+        let previous = state.latest.replace((number, topology.clone()));
+        let Some((_, previous)) = previous.filter(|_| is_watched) else { return topology };
+        for is_encrypted in [false, true] {
+            let uses_tls = discovery.names_tls_port(is_encrypted);
+            let address = |master: &Endpoint| format!("{} {}", master.host, master.port_for(uses_tls));
+            let old = address(previous.master());
+            let new = address(topology.master());
+            if old == new {
+                continue;
+            }
             for name in BTreeSet::from_iter(discovery.master_names().iter().chain(&state.names)) {
                 let payload = format!("{name} {old} {new}").into();
-                self.deliver(vec![Publication { kind: TopicKind::Channel, channel: SWITCH_CHANNEL, payload }], drop);
+                let message = Publication { kind: TopicKind::Channel, channel: SWITCH_CHANNEL, payload };
+                self.redis.broker.announce(message, is_encrypted, self.backlog_bytes_max());
             }
         }
         topology

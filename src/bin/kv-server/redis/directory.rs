@@ -177,17 +177,12 @@ impl Directory {
 
     pub fn settings(&self, options: &Options, redis_address: Option<SocketAddr>) -> Result<Settings> {
         let mut loader = Loader::new(&Overrides { new_disk: options.has_new_disk, ..Overrides::default() });
-        // The other sizes must be at least as large, so one that the operator has chosen takes precedence.
-        let has_own_sizes = options.keys.iter().any(|(key, _)| key.starts_with("limits") && key.contains("bytes"));
-        if let Some(bytes) = options.persistence.value_bytes_max().filter(|_| !has_own_sizes) {
-            loader.set("limits.object_bytes_max", &bytes.to_string(), "proto-max-bulk-len");
-        }
         for (key, value) in &options.keys {
             loader.set(key, value, "kv-set");
         }
         let file = self.path.join("node.toml");
         let mut settings = loader.load(StartMode::File(&file)).map_err(|error| error.to_string())?;
-        let is_advertised = options.keys.iter().any(|(key, _)| key == "advertise");
+        let is_advertised = options.key("advertise").is_some();
         settings.configure(|config| {
             config.node.resp.listen = redis_address.map(|address| address.to_string());
             config.cluster.coordination.is_address_new =
@@ -204,11 +199,14 @@ impl Directory {
             tls = "certs/node1.pem"
             arbiters = 1
         };
+        if let Some(http) = &options.http {
+            node.insert("http".into(), toml! { listen = (http.as_str()) }.into());
+        }
         if self.is_in_memory() {
             node.insert("storage".into(), toml! { engine = "memory" }.into());
         }
         if options.join.is_empty() {
-            let advertised = options.keys.iter().rfind(|(key, _)| key == "advertise").map(|(_, address)| address);
+            let advertised = options.key("advertise");
             let mut cluster = toml! {
                 name = CLUSTER
                 replication = 1

@@ -8,6 +8,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
 use kv_wire::net::{Accept, Listener, Simulated, Soon};
+use kv_wire::peer::RedisPorts;
 use kv_wire::tls::{ClientAuthentication, ForeignTls};
 use socket2::{Domain, SockAddr, Socket, Type};
 
@@ -48,10 +49,18 @@ impl Listeners {
         Ok(listeners)
     }
 
-    /// The address for Sentinel and Cluster clients.
+    /// The address for those Sentinel and Cluster clients whose own kind of port is not known.
     pub fn address(&self) -> Option<SocketAddr> {
         let addresses = self.tcp.iter().filter_map(|(listener, _)| listener.local_addr().ok());
         addresses.min_by_key(|address| address.ip().is_loopback())
+    }
+
+    pub fn ports(&self) -> RedisPorts {
+        let port = |has_tls: bool| {
+            let (listener, _) = self.tcp.iter().find(|(_, tls)| tls.is_some() == has_tls)?;
+            Some(listener.local_addr().ok()?.port())
+        };
+        RedisPorts { plain: port(false), tls: port(true) }
     }
 
     /// Registers copies with the current event loop.

@@ -1,6 +1,6 @@
 //! `kv-server redis`: one durable node that takes the arguments and the configuration file of `redis-server`.
 //!
-//! 1. [`syntax`] reads the directives, and [`options`] maps them. [`unmapped`] knows all others.
+//! 1. [`syntax`] reads the directives, and [`options`] maps them. [`unmapped`] and [`modules`] know all others.
 //! 2. The [`listeners`] are bound, and the node gets its configuration and certificates in its [`directory`]. Its
 //!    native port always requires the administrator's certificate, so only the Redis ports follow Redis's rules.
 //! 3. The [`process`] detaches if it should, and runs the [`node`].
@@ -14,6 +14,7 @@ mod dump;
 mod fsync;
 mod listeners;
 mod memory;
+mod modules;
 mod node;
 mod options;
 mod persistence;
@@ -55,6 +56,7 @@ Common options:
   --help, --version
 
 Options of KV:
+  --kv-http HOST:PORT     The HTTPS port for metrics, health checks and the console [default: none]
   --kv-listen HOST:PORT   The port for kv-cli and other nodes [default: a free local port]
   --kv-join HOST:PORT...  Join the cluster of these nodes
   --kv-set KEY VALUE      Set any key of a node file, such as storage.memory_bytes

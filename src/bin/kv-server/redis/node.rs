@@ -10,6 +10,7 @@ use std::time::Duration;
 use kv_cli_runtime::quoted;
 use kv_client::{Builder, Client};
 use kv_config::{EngineKind, Settings};
+use kv_daemon::server::OpenedRedis;
 use kv_listener::Frontend;
 use kv_node::NodeHandle;
 use kv_node::runtime::tasks;
@@ -77,7 +78,7 @@ pub fn run(mut settings: Settings, mut dump: Dump, parts: Parts) -> ExitCode {
             relaxed.log_difference(config.node.storage.sync, parts.directory.path.clone());
         }
     });
-    for warning in warnings {
+    for warning in warnings.iter().chain(&options.module_warnings) {
         log::warn!("{warning}");
     }
 
@@ -162,7 +163,7 @@ impl Server {
 
     /// The Redis listeners learn of the node later than the native one, through which it is prepared. They also close
     /// earlier, so that the last dump has every write.
-    fn open(self: Arc<Server>, frontend: &Frontend, mut stop: watch::Receiver<bool>) -> io::Result<Option<u16>> {
+    fn open(self: Arc<Server>, frontend: &Frontend, mut stop: watch::Receiver<bool>) -> io::Result<OpenedRedis> {
         let (prepared, receiver) = watch::channel(None);
         let mut frontend = frontend.clone();
         let started = std::mem::replace(&mut frontend.node, receiver);
@@ -170,6 +171,7 @@ impl Server {
         let (clients, clients_stop) = watch::channel(false);
         kv_redis::listener::open_all(&frontend, listeners.register()?, Some(self.standalone.clone()), clients_stop);
         let port = listeners.address().map(|address| address.port());
+        let opened = OpenedRedis { port, node: frontend.node.clone() };
         tasks::spawn(async move {
             let result = tokio::select! {
                 biased;
@@ -186,7 +188,7 @@ impl Server {
             clients.closed().await;
             drop(stop);
         });
-        Ok(port)
+        Ok(opened)
     }
 
     /// Returns when the node may stop.
@@ -197,10 +199,15 @@ impl Server {
         prepared: &watch::Sender<Option<NodeHandle>>,
         clients: &watch::Sender<bool>,
     ) -> Result<()> {
-        let Parts { options, directory, process, .. } = &*self.parts;
+        let Parts { options, listeners, directory, process } = &*self.parts;
         let Ok(Some(node)) = started.wait_for(Option::is_some).await.map(|node| node.clone()) else {
             return std::future::pending().await;
         };
+        // It is not known how the other port is mapped to an advertised address.
+        if node.env.settings().failover.advertise.is_none() {
+            node.redis.discovery.ports.get_or_init(|| listeners.ports());
+            node.redis.discovery.has_tls_master.store(options.tls.is_master, Ordering::Relaxed);
+        }
         frontend.reception.wait_for("preparing the databases".into());
         if !self.load(&node).await? {
             self.must_reload.store(true, Ordering::SeqCst);

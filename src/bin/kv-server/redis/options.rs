@@ -11,10 +11,13 @@ use kv_transactions::state::EventFilter;
 
 use super::fsync::RelaxedFsync;
 use super::syntax::{COMMAND_LINE, Directive};
-use super::{Result, access, memory, persistence, unmapped};
+use super::{Result, access, memory, modules, persistence, unmapped};
 
 /// The image that replaces that of Redis sets it, because that one is built with another default.
 const PROTECTED_MODE_DEFAULT: &str = "KV_PROTECTED_MODE_DEFAULT";
+const SLOW_THRESHOLD_US_DEFAULT: i64 = 10_000;
+/// The classes of events about the types that KV lacks, so that none of them can occur.
+const FOREIGN_EVENTS: [char; 4] = ['a', 'b', 'p', 'r'];
 const LOG_FILTERS: [(&str, &str); 5] =
     [("debug", ""), ("verbose", ""), ("notice", ""), ("warning", "warn,openraft=error"), ("nothing", "off")];
 
@@ -50,11 +53,13 @@ pub struct Options {
     pub log_filter: &'static str,
 
     pub listen: Option<String>,
+    pub http: Option<String>,
     pub join: Vec<String>,
     pub has_new_disk: bool,
     /// Keys of the node file.
     pub keys: Vec<(String, String)>,
     pub without_effect: BTreeSet<String>,
+    pub module_warnings: Vec<String>,
 }
 
 #[derive(Default)]
@@ -68,8 +73,10 @@ pub struct TlsOptions {
     /// `None` if clients are not even asked for one.
     pub requires_certificate: Option<bool>,
     pub allows_tls12: bool,
-    /// Whether Sentinel and Cluster clients are sent to this port rather than to the plain one.
+    /// Whether this port rather than the plain one is the node's [address](super::listeners::Listeners::address).
     pub is_advertised: bool,
+    /// Whether all Sentinel clients are sent to this port.
+    pub is_master: bool,
 }
 
 impl Options {
@@ -108,12 +115,20 @@ impl Options {
                 problems.push(format!("{}: {reason}", directive.label()));
             }
         }
+        if options.key("timing.slow_request_ms").is_none() {
+            options.slow_threshold_us.get_or_insert(SLOW_THRESHOLD_US_DEFAULT);
+        }
         if problems.is_empty() { Ok(options) } else { Err(problems.join("\nerror: ")) }
     }
 
     /// Returns whether another module has taken the directive. Those also see the ones that a later one overrides.
     fn offer(&mut self, directive: &Directive) -> Result<bool> {
         Ok(self.access.apply(directive)? || self.memory.apply(directive)? || self.persistence.apply(directive)?)
+    }
+
+    /// The value that the directives give a key of the node file.
+    pub fn key(&self, name: &str) -> Option<&String> {
+        self.keys.iter().rfind(|(key, _)| key == name).map(|(_, value)| value)
     }
 
     /// Whether a directive asks for the Cluster or Sentinel commands.
@@ -153,7 +168,11 @@ impl Options {
                 let choices = [("yes", Some(true)), ("optional", Some(false)), ("no", None)];
                 self.tls.requires_certificate = choose(one()?, &choices)?;
             }
-            "tls-cluster" | "tls-replication" => self.tls.is_advertised |= flag()?,
+            "tls-cluster" => self.tls.is_advertised |= flag()?,
+            "tls-replication" => {
+                self.tls.is_master = flag()?;
+                self.tls.is_advertised |= self.tls.is_master;
+            }
             "tls-protocols" => {
                 let versions = one()?.to_lowercase();
                 self.tls.allows_tls12 = versions.is_empty() || versions.contains("tlsv1.2");
@@ -170,10 +189,15 @@ impl Options {
 
             "min-replicas-to-write" | "min-slaves-to-write" => self.replicas_min = number(one()?, 0..=i32::MAX as u32)?,
             "notify-keyspace-events" => {
-                self.events = EventFilter::parse(one()?.as_bytes()).ok_or("expected letters of Ag$lshzxeKEtmdn")?;
+                let letters = one()?.replace(FOREIGN_EVENTS, "");
+                self.events = EventFilter::parse(letters.as_bytes()).ok_or("expected letters of Ag$lshzxeKEtmdnoc")?;
             }
-            "slowlog-log-slower-than" => self.slow_threshold_us = Some(number(one()?, -1..=i64::MAX)?),
-            "slowlog-max-len" => self.slow_entries = Some(number(one()?, 0..=usize::MAX)?),
+            "slowlog-log-slower-than" | "commandlog-execution-slower-than" => {
+                self.slow_threshold_us = Some(number(one()?, -1..=i64::MAX)?);
+            }
+            "slowlog-max-len" | "commandlog-slow-execution-max-len" => {
+                self.slow_entries = Some(number(one()?, 0..=usize::MAX)?);
+            }
             "timeout" => self.set("resp.idle_timeout_s", number(one()?, 0..=i32::MAX)?),
             "tcp-keepalive" => self.set("resp.tcp_keepalive_s", number(one()?, 0..=i16::MAX)?),
             "maxclients" => self.set("limits.connections_max", number(one()?, 1..=1_000_000)?),
@@ -189,6 +213,9 @@ impl Options {
             // The log never has user data, so only `no` is without effect.
             "hide-user-data-from-log" if one()?.eq_ignore_ascii_case("yes") => {}
 
+            "loadmodule" => self.module_warnings.extend(modules::check(values)?),
+
+            "kv-http" => self.http = Some(host_and_port(one()?)?),
             "kv-listen" => self.listen = Some(one()?.into()),
             "kv-join" => self.join = words(),
             "new-disk" => return Err("pass it once, on the command line and without a value".into()),
@@ -228,6 +255,13 @@ pub fn choose<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T> {
     let chosen = choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)).map(|(_, value)| *value);
     chosen
         .ok_or_else(|| format!("expected one of {}", Vec::from_iter(choices.iter().map(|(word, _)| *word)).join(", ")))
+}
+
+fn host_and_port(text: &str) -> Result<String> {
+    match text.rsplit_once(':') {
+        Some((host, port)) if !host.is_empty() && number(port, 1..=u16::MAX).is_ok() => Ok(text.into()),
+        _ => Err("expected HOST:PORT, such as 127.0.0.1:8098".into()),
+    }
 }
 
 pub fn file_name(text: &str) -> Result<PathBuf> {

@@ -28,11 +28,6 @@ use super::syntax::Directive;
 
 const IN_MEMORY: &str = "the server runs in memory, because its directory is read-only. Use `redis-cli --rdb`";
 
-/// The default of `limits.object_bytes_max`.
-const VALUE_BYTES_DEFAULT: u64 = 16 << 20;
-/// The most that the defaults of the other limits allow.
-const VALUE_BYTES_MAX: u64 = 64 << 20;
-
 pub struct Options {
     pub is_aof_enabled: bool,
     pub aof_file: PathBuf,
@@ -41,7 +36,6 @@ pub struct Options {
     /// `None` until a directive replaces the defaults.
     save_points: Option<Vec<SavePoint>>,
     stops_writes: bool,
-    bulk_bytes_max: u64,
 }
 
 impl Default for Options {
@@ -53,7 +47,6 @@ impl Default for Options {
             aof: AofOptions { allows_cut_tail: true, ..AofOptions::default() },
             save_points: None,
             stops_writes: true,
-            bulk_bytes_max: 0,
         }
     }
 }
@@ -70,9 +63,6 @@ impl Options {
                 self.aof.corrupt_tail_bytes_max = parse_size(directive.value()?).ok_or("expected a number of bytes")?;
             }
             "stop-writes-on-bgsave-error" => self.stops_writes = directive.flag()?,
-            "proto-max-bulk-len" => {
-                self.bulk_bytes_max = parse_size(directive.value()?).ok_or("expected a size, such as 512mb")?;
-            }
             "save" => self.add_save_points(directive)?,
             _ => return Ok(false),
         }
@@ -102,11 +92,6 @@ impl Options {
                 names.insert(new.to_ascii_lowercase().into(), original);
             }
         }
-    }
-
-    /// The value of `limits.object_bytes_max` that `proto-max-bulk-len` asks for, if it exceeds the default.
-    pub fn value_bytes_max(&self) -> Option<u64> {
-        (self.bulk_bytes_max > VALUE_BYTES_DEFAULT).then_some(self.bulk_bytes_max.min(VALUE_BYTES_MAX))
     }
 
     /// Whether Redis would write no file by itself.

@@ -10,7 +10,7 @@ use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::redis::Topology;
 use kv_resp::Reply;
-use kv_wire::peer::Endpoint;
+use kv_wire::peer::{Endpoint, RedisPorts};
 
 use super::task::{Scope, Task};
 use crate::arguments::Arguments;
@@ -70,19 +70,26 @@ pub fn slots(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
 }
 
 pub fn shards(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    describe_shards(session, |shards, own| {
+    // The certificate of `kv-server redis` is not that of its Redis ports.
+    let has_tls = match session.client.channel.shared.standalone {
+        Some(_) => session.caller().is_encrypted(),
+        None => session.node().config.node.tls.is_some(),
+    };
+    describe_shards(session, move |shards, _| {
         let node = |(index, node): (usize, &&Endpoint)| {
-            let fields = [
-                ("id", Reply::text(node_id(node.store))),
-                ("port", Reply::Integer(node.port.into())),
+            let ports = node.ports.unwrap_or(RedisPorts { plain: Some(node.port), tls: has_tls.then_some(node.port) });
+            let mut fields = vec![("id", Reply::text(node_id(node.store)))];
+            for (name, port) in [("port", ports.plain), ("tls-port", ports.tls)] {
+                fields.extend(port.map(|port| (name, Reply::Integer(port.into()))));
+            }
+            fields.extend([
                 ("ip", Reply::text(&node.host)),
                 ("endpoint", Reply::text(&node.host)),
                 ("role", Reply::text(if index == 0 { "master" } else { "replica" })),
                 ("replication-offset", Reply::Integer(0)),
                 ("health", Reply::text("online")),
-            ];
-            let tls_port = own.config.node.tls.as_ref().map(|_| ("tls-port", Reply::Integer(node.port.into())));
-            Reply::map(fields.into_iter().chain(tls_port))
+            ]);
+            Reply::map(fields)
         };
         let shards = shards.iter().map(|Shard { slots, nodes }| {
             let nodes = nodes.iter().enumerate().map(node).collect();
@@ -147,7 +154,8 @@ pub fn set_reads_anywhere(session: &mut Session, reads_anywhere: bool) -> Comman
     Ok(Reply::OK)
 }
 
-/// Replies with a description of the nodes that serve clients. An error makes a client ask its next address.
+/// Replies to a Sentinel client with a description of the nodes that serve clients. An error makes it ask
+/// its next address.
 pub(super) fn describe(
     session: &Session,
     master_name: Option<String>,
@@ -156,7 +164,9 @@ pub(super) fn describe(
     let client = session.client.clone();
     Ok(Task::new(Scope::Keys(vec![]), async move {
         let topology = client.node().topology(client.channel.arbiter, master_name).await;
-        Ok(reply(&topology.ok_or(CommandError::Coded(DOWN.into()))?, client.node()))
+        let topology = topology.ok_or(CommandError::Coded(DOWN.into()))?;
+        let uses_tls = client.node().redis.discovery.names_tls_port(client.caller.is_encrypted());
+        Ok(reply(&topology.for_client(uses_tls), client.node()))
     }))
 }
 
@@ -172,7 +182,8 @@ fn describe_shards(
     Ok(Task::new(Scope::Keys(vec![]), async move {
         let map = client.node().look_up_slots(client.channel.arbiter).await.ok_or(CommandError::Coded(DOWN.into()))?;
         *lock(&client.channel.slots_read_at) = client.node().env.uptime();
-        let mut shards = Vec::from_iter(map.topology.nodes().iter().map(|endpoint| {
+        let topology = map.topology.for_client(client.caller.is_encrypted());
+        let mut shards = Vec::from_iter(topology.nodes().iter().map(|endpoint| {
             let own = map.primaries.all().filter(|primary| primary.node == endpoint.node);
             Shard { slots: own.map(|primary| primary.slots).collect(), nodes: vec![endpoint] }
         }));

@@ -16,7 +16,7 @@ use kv_wire::tree::{TreeFailure, TreeRequest};
 
 use super::parameter::{Change, Parameter, invalid, parse_between};
 use super::task::{Scope, Task};
-use super::{acl, memory, persistence, replication};
+use super::{acl, latency, memory, persistence, replication};
 use crate::arguments::{Arguments, check_pattern_length, weight};
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 use crate::session::Session;
@@ -32,24 +32,26 @@ const PARAMETERS: &[Parameter] = &[
     Parameter::fixed("databases", |session| session.node().config.node.resp.databases.to_string()),
     Parameter::fixed("maxclients", |session| session.node().config.node.limits.connections_max.to_string()),
     Parameter::fixed("proto-max-bulk-len", |session| session.client.bucket_limits().value_bytes_max.to_string()),
-    Parameter {
-        name: SLOW_THRESHOLD,
-        get: |session| session.node().stats.workload.slow.threshold_us().to_string(),
-        set: Some(set_slow_threshold),
-    },
-    Parameter {
-        name: SLOW_ENTRIES,
-        get: |session| session.node().stats.workload.slow.capacity().to_string(),
-        set: Some(set_slow_entries),
-    },
+    Parameter { name: SLOW_THRESHOLD, get: get_slow_threshold, set: Some(set_slow_threshold) },
+    Parameter { name: SLOW_ENTRIES, get: get_slow_entries, set: Some(set_slow_entries) },
+    // Valkey's names for them.
+    Parameter { name: "commandlog-execution-slower-than", get: get_slow_threshold, set: Some(set_slow_threshold) },
+    Parameter { name: "commandlog-slow-execution-max-len", get: get_slow_entries, set: Some(set_slow_entries) },
     Parameter::fixed("tcp-keepalive", |session| session.node().env.settings().redis_port.tcp_keepalive_s.to_string()),
     Parameter::fixed("timeout", |session| session.node().env.settings().redis_port.idle_timeout_s.to_string()),
 ];
 
 fn parameters() -> impl Iterator<Item = &'static Parameter> {
-    [PARAMETERS, acl::PARAMETERS, memory::PARAMETERS, persistence::PARAMETERS, replication::PARAMETERS]
-        .into_iter()
-        .flatten()
+    [
+        PARAMETERS,
+        acl::PARAMETERS,
+        latency::PARAMETERS,
+        memory::PARAMETERS,
+        persistence::PARAMETERS,
+        replication::PARAMETERS,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 /// Without `notify-keyspace-events`, which only the database's leader knows.
@@ -160,6 +162,14 @@ fn set_events(session: &Session, value: &str) -> CommandResult<Change> {
         client.caller.changed(&format!("{EVENTS}={filter}"), &result);
         result
     }))
+}
+
+fn get_slow_threshold(session: &Session) -> String {
+    session.node().stats.workload.slow.threshold_us().to_string()
+}
+
+fn get_slow_entries(session: &Session) -> String {
+    session.node().stats.workload.slow.capacity().to_string()
 }
 
 fn set_slow_threshold(session: &Session, value: &str) -> CommandResult<Change> {

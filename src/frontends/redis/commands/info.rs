@@ -16,7 +16,7 @@ use kv_wire::workload::Api;
 
 use super::server::{MODULE_VERSION, REDIS_VERSION, mode};
 use super::task::{Scope, Task};
-use super::{memory, persistence, replication};
+use super::{latency, memory, persistence, replication};
 use crate::arguments::Arguments;
 use crate::error::CommandResult;
 use crate::session::Session;
@@ -40,10 +40,12 @@ pub fn info(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
         }
     }
     // A client that names one of these sections expects it to include its earlier commands.
-    let is_ordered = ["Keyspace", "Commandstats", "Errorstats"].into_iter().any(is_named);
+    let is_ordered = ["Keyspace", "Commandstats", "Errorstats", "Latencystats"].into_iter().any(is_named);
     let scope = if is_ordered { Scope::AfterKeys } else { Scope::Keys(vec![]) };
     let age_max = if is_named("Keyspace") { Duration::ZERO } else { keyspace::RECENT };
-    let shows_commands = ["Commandstats", "all", "everything"].into_iter().any(is_named) && is_shown("Commandstats")?;
+    let is_asked_for = |name| [name, "all", "everything"].into_iter().any(is_named);
+    let shows_commands = is_asked_for("Commandstats") && is_shown("Commandstats")?;
+    let shows_latencies = is_asked_for("Latencystats") && is_shown("Latencystats")?;
     let (shows_memory, shows_errors) = (is_shown("Memory")?, is_shown("Errorstats")?);
     let has_groups = !session.node().ring.load().buckets.groups().is_empty();
     // Monitoring agents take every field named dbN for a line of the section Keyspace.
@@ -58,6 +60,7 @@ pub fn info(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
         let statistics = &client.channel.shared.statistics;
         shown.extend(shows_commands.then(|| format!("# Commandstats\r\n{}", statistics.command_lines())));
         shown.extend(shows_errors.then(|| format!("# Errorstats\r\n{}", statistics.error_lines())));
+        shown.extend(shows_latencies.then(|| latency::info_section(statistics)));
         if shows_groups {
             shown.push(transactions_section(client.node()).await);
         }
@@ -160,7 +163,7 @@ fn info_sections(session: &Session) -> [(&'static str, String); 9] {
         ),
         ("Stats", stats_lines(&session.client)),
         ("Persistence", persistence::info_lines(session)),
-        ("Replication", replication::INFO_LINES.into()),
+        ("Replication", replication::info_lines(node)),
         ("CPU", cpu_lines()),
         (
             "Modules",

@@ -15,6 +15,7 @@ pub mod flush;
 pub mod functions;
 pub mod info;
 pub mod keyspace;
+pub mod latency;
 pub mod lcs;
 pub mod memory;
 pub mod multi;

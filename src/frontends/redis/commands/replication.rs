@@ -1,8 +1,9 @@
-//! What remains of Redis's replication. Every node takes writes, so to a client it is a master without replicas.
+//! What remains of Redis's replication. Every node takes writes, so to a client it is a master.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::FutureExt;
+use kv_node::NodeHandle;
 use kv_resp::Reply;
 
 use super::parameter::{Change, Parameter, invalid, parse_between};
@@ -11,7 +12,6 @@ use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::store::Client;
 
-pub const INFO_LINES: &str = "role:master\r\nconnected_slaves:0\r\nmaster_repl_offset:0\r\nrepl_backlog_active:0\r\n";
 const REPLICAS_MIN: &str = "min-replicas-to-write";
 
 pub const PARAMETERS: &[Parameter] = &[
@@ -20,6 +20,12 @@ pub const PARAMETERS: &[Parameter] = &[
     Parameter::fixed("replicaof", |_| String::new()),
     Parameter::fixed("slaveof", |_| String::new()),
 ];
+
+/// The replicas are the other copies of the data. They are not listed, because a client would take them for read-only.
+pub fn info_lines(node: &NodeHandle) -> String {
+    let replicas = node.reachable_copies().saturating_sub(1);
+    format!("role:master\r\nconnected_slaves:{replicas}\r\nmaster_repl_offset:0\r\nrepl_backlog_active:0\r\n")
+}
 
 pub fn replica_of(arguments: &mut Arguments, _: &mut Session) -> CommandResult {
     if arguments.skip_keyword("NO") && arguments.skip_keyword("ONE") {

@@ -184,6 +184,7 @@ impl Recorder {
         let counters = &shared.statistics.commands[trace.command];
         counters.calls.fetch_add(1, Relaxed);
         counters.duration_us.fetch_add(duration_us, Relaxed);
+        counters.durations.record(duration_us);
         if let Some(message) = error {
             counters.failed.fetch_add(1, Relaxed);
             shared.statistics.count_error(message);

@@ -31,7 +31,8 @@ pub fn redirection(call: &Call, map: &SlotMap, session: &Session) -> Option<Comm
     let slot = slots.next()?;
     let primary = map.redirection(slot)?;
     let has_all = slots.all(|other| map.primaries.redirection(other) == Some(primary.node));
-    has_all.then(|| CommandError::Coded(format!("MOVED {slot} {}:{}", primary.host, primary.port).into()))
+    let port = primary.port_for(session.caller().is_encrypted());
+    has_all.then(|| CommandError::Coded(format!("MOVED {slot} {}:{port}", primary.host).into()))
 }
 
 /// The shard of keys that are used atomically.

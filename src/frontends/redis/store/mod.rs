@@ -14,6 +14,7 @@ pub mod excerpt;
 pub mod feeds;
 pub mod functions;
 pub mod group;
+mod histogram;
 mod holds;
 pub mod memory;
 pub mod monitors;

@@ -9,6 +9,8 @@ use std::time::Duration;
 use kv_core::sync::lock;
 use kv_node::stats::workload::Peak;
 
+use super::histogram::Histogram;
+
 /// Scripts can invent error codes. Further codes, and unusual ones, count as `ERR`.
 const CODES_MAX: usize = 128;
 const CODE_BYTES_MAX: usize = 32;
@@ -50,6 +52,7 @@ pub struct CommandCounters {
     pub name: &'static str,
     pub calls: AtomicU64,
     pub duration_us: AtomicU64,
+    pub durations: Histogram,
     pub rejected: AtomicU64,
     pub failed: AtomicU64,
     pub peak: Peak,
@@ -74,6 +77,9 @@ impl Statistics {
     pub fn reset(&self, totals: &[(&'static str, u64)]) {
         *lock(&self.state) = State { errors: BTreeMap::new(), baselines: totals.iter().copied().collect() };
         self.commands.iter().flat_map(CommandCounters::all).for_each(|counter| counter.store(0, Relaxed));
+        for command in &self.commands {
+            command.durations.reset();
+        }
     }
 
     pub fn total_lines(&self, totals: &[(&'static str, u64)]) -> String {

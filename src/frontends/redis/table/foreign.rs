@@ -12,7 +12,7 @@ const REDIS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo ari
     cluster|migration cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch cluster|setslot \
     cluster|syncslots command|getkeysandflags config|rewrite debug failover gcra gcrasetvalue himport himport|discard \
     himport|discardall himport|prepare himport|set host: hotkeys hotkeys|get hotkeys|reset hotkeys|start hotkeys|stop \
-    latency latency|doctor latency|graph latency|histogram latency|history latency|latest latency|reset lmovem lolwut \
+    latency|doctor latency|graph latency|history latency|latest latency|reset lmovem lolwut \
     memory|doctor memory|malloc-stats memory|purge memory|stats migrate module|load module|loadex module|unload \
     pfdebug pfselftest post saddex script|debug sdiffcard sentinel|config sentinel|debug sentinel|failover \
     sentinel|flushconfig sentinel|info-cache sentinel|is-master-down-by-addr sentinel|monitor sentinel|pending-scripts \

@@ -3,7 +3,10 @@
 /// Each hint with its commands. A trailing star matches any suffix.
 const HINTS: &[(&str, &str)] = &[
     ("use TYPE, OBJECT or MEMORY USAGE", "debug"),
-    ("use SLOWLOG, kv-cli top or kv-cli stats", "latency hotkeys"),
+    (
+        "use SLOWLOG, kv-cli top or kv-cli stats",
+        "latency|doctor latency|graph latency|history latency|latest latency|reset hotkeys",
+    ),
     ("every node accepts and replicates writes", "failover"),
     ("RENAME the new keys into place in one MULTI, or let the clients SELECT the other database", "swapdb"),
     ("use DUMP and RESTORE, or kv-cli export --format rdb", "migrate"),

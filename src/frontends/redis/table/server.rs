@@ -5,7 +5,7 @@ use kv_core::access::Right;
 use super::command::Class::{Cluster, Login, Open, Read};
 use super::command::Handler::{self, Container, Key, Session, Stateless, Task};
 use super::command::{Command, Control, Flag, Introspection};
-use crate::commands::{clients, config, connection, info, pause, replication, server, slowlog, tracking};
+use crate::commands::{clients, config, connection, info, latency, pause, replication, server, slowlog, tracking};
 use crate::semantics::keys;
 
 const NO_ONE_NOTE: &str = "Accepts only `NO ONE`, which is always so.";
@@ -68,6 +68,7 @@ pub const SERVER: &[Command] = &[
         .note("Shows the commands that this node receives."),
     Command::new("slowlog", -2, Login, "", Container(SLOWLOG)),
     Command::new("commandlog", -2, Login, "", Container(COMMANDLOG)),
+    Command::new("latency", -2, Login, "", Container(LATENCY)),
     Command::new("module", -2, Login, "", Container(MODULE)),
     Command::new("memory", -2, Read, "", Container(MEMORY)).keys(2, 2, 1),
     Command::new("replicaof", 3, Cluster(Right::Admin), "NO ONE", Session(replication::replica_of)).note(NO_ONE_NOTE),
@@ -121,6 +122,10 @@ const COMMANDLOG: &[Command] = &[
         Task(|args, session| slowlog::by_type(args, session, slowlog::reset)),
     ),
 ];
+
+const LATENCY: &[Command] =
+    &[Command::new("latency|histogram", -2, Cluster(Right::Watch), "[command ...]", Task(latency::histogram))
+        .flags(&[Flag::DescribesServer])];
 
 const MODULE: &[Command] = &[Command::new("module|list", 2, Login, "", Stateless(|_, _| Ok(server::modules())))
     .note("Names the built-in JSON, Bloom and search. KV loads no modules.")];

@@ -1,11 +1,17 @@
 //! Finds a caller's current [`Privileges`], and asks them for each permission.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use kv_core::access::acl::{AclUser, DEFAULT_USER, Passwords};
-use kv_core::access::{Denied, Digest, Grants, Need, Privileges, RuleScope, Users};
+use kv_core::access::{Denied, Digest, Grant, Grants, Need, Privileges, Right, RuleScope, Scope, Users};
 use kv_core::database::DatabaseZero;
 
 use super::caller::{Caller, Identity};
+
+static NO_GRANTS: Grants = Grants(vec![]);
+static ONLY_WATCH: LazyLock<Grants> =
+    LazyLock::new(|| Grants(vec![Grant { scope: Scope::default(), right: Right::Watch }]));
 
 impl Caller {
     /// Fails if the caller has not authenticated, or its login has been revoked.
@@ -28,7 +34,11 @@ impl Caller {
                 if users.acl_users().contains_key(name) {
                     return Err(Denied::Revoked);
                 }
-                users.grants(name, secret.as_ref()).map(Privileges::Grants)
+                let mut grants = users.grants(name, secret.as_ref())?;
+                if secret.is_some() && self.limits_secrets() {
+                    grants = if grants.meet(Need::All(Right::Watch)) { &ONLY_WATCH } else { &NO_GRANTS };
+                }
+                Ok(Privileges::Grants(grants))
             }
             Identity::Acl { name, id, secret } => {
                 let user = users.acl_users().get(name).filter(|user| user.id == *id).ok_or(Denied::Revoked)?;
@@ -42,6 +52,10 @@ impl Caller {
 
     /// Without a `secret`, the user's name must come from a certificate.
     pub(super) fn check_acl_login(&self, user: &AclUser, secret: Option<&Digest>) -> Result<(), Denied> {
+        // Rules cannot give `watch` on such a port, so a login could only serve to guess the password.
+        if secret.is_some() && self.limits_secrets() {
+            return Err(Denied::WrongSecret);
+        }
         // Protected mode and `bind` guard only the Redis port, so `nopass` counts nowhere else.
         let needs_no_password = user.passwords == Passwords::Any && self.is_redis_client();
         let is_proven = needs_no_password || secret.is_none_or(|secret| user.passwords.listed().contains(secret));
@@ -87,7 +101,10 @@ impl Caller {
     #[doc(hidden)]
     #[cold]
     pub fn lacking(&self, need: Need) -> Denied {
-        Denied::NotGranted { user: self.user_name().into(), need: need.to_string() }
+        let has_secret = matches!(self.identity(), Identity::User { secret: Some(_), .. });
+        let is_limited = has_secret && self.limits_secrets() && need != Need::All(Right::Watch);
+        let note = if is_limited { " (on this port, that also needs a client certificate)" } else { "" };
+        Denied::NotGranted { user: self.user_name().into(), need: format!("{need}{note}") }
     }
 
     #[doc(hidden)]

@@ -46,6 +46,8 @@ pub struct PortPolicy {
     pub allows_anonymous: bool,
     /// The port trusts other CAs than the cluster's, so a certificate names no user.
     pub ignores_certificates: bool,
+    /// A secret gives at most the permission `watch`, because the Redis port has further guards for the data.
+    pub limits_secrets: bool,
 }
 
 /// What is known about a connection before authentication.
@@ -137,6 +139,10 @@ impl Caller {
     /// An unauthenticated caller on the same connection.
     pub fn logged_out(&self) -> Caller {
         Caller::on(self.0.connection.clone(), Identity::Unauthenticated, None)
+    }
+
+    pub(super) fn limits_secrets(&self) -> bool {
+        self.0.connection.policy.limits_secrets
     }
 
     pub(super) fn requires_tls(&self) -> bool {
