@@ -582,7 +582,11 @@ async fn a_password_is_asked_for() {
     // An unauthenticated client cannot make the node buffer a large request.
     let mut stranger = Redis::connect(&addresses[0]).await;
     stranger.send(b"*2\r\n$3\r\nGET\r\n$100000\r\n").await;
-    assert_eq!(stranger.reply().await.unwrap().to_string(), "-ERR Protocol error: invalid bulk length");
+    let error = stranger.reply().await.unwrap().to_string();
+    assert!(
+        error.starts_with("-ERR Protocol error: invalid bulk length: until the client has authenticated"),
+        "{error}"
+    );
     assert_eq!(stranger.reply().await, None);
 }
 
@@ -593,13 +597,17 @@ async fn nonsense_is_answered_and_closed() {
     let huge = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n", 1u64 << 40);
     for (sent, answer) in [
         (&b"*1\r\nPING\r\n"[..], "-ERR Protocol error: expected '$', got 'P'"),
-        (b"*99999999\r\n", "-ERR Protocol error: invalid multibulk length"),
-        (huge.as_bytes(), "-ERR Protocol error: invalid bulk length"),
+        (
+            b"*99999999\r\n",
+            "-ERR Protocol error: invalid multibulk length: the command exceeds limits.message_bytes_max",
+        ),
+        (huge.as_bytes(), "-ERR Protocol error: invalid bulk length: the command exceeds limits.message_bytes_max"),
         (b"get 'open\r\n", "-ERR Protocol error: unbalanced quotes in request"),
     ] {
         let mut redis = Redis::connect(address).await;
         redis.send(sent).await;
-        assert_eq!(redis.reply().await.unwrap().to_string(), answer);
+        let error = redis.reply().await.unwrap().to_string();
+        assert!(error.starts_with(answer), "{error}");
         assert_eq!(redis.reply().await, None, "{answer}");
     }
     let mut rng = SmallRng::seed_from_u64(1);

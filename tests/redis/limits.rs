@@ -196,6 +196,20 @@ async fn a_queued_transaction_takes_no_more_memory_than_its_limit() {
 }
 
 #[tokio::test]
+async fn only_their_memory_limits_the_number_of_arguments() {
+    let nodes = Nodes::start_with(1, "[limits]\nmessage_bytes_max = 104857600").await;
+    let mut redis = nodes.connect(1).await;
+    let request = |count| format!("*{}\r\n$4\r\nPING\r\n{}", count + 1, "$1\r\na\r\n".repeat(count));
+    let before = nodes.peak_memory_mib(1);
+    redis.send(request(1_090_000).as_bytes()).await;
+    assert!(redis.next().await.to_string().starts_with("-ERR wrong number of arguments"));
+    let grown = nodes.peak_memory_mib(1) - before;
+    assert!(grown < 200, "a command of at most 100 MiB took {grown} MiB");
+    redis.send(b"*1100000\r\n").await;
+    assert!(redis.next().await.to_string().contains("limits.message_bytes_max"));
+}
+
+#[tokio::test]
 async fn clients_and_peers_do_not_take_each_others_connections() {
     let mut nodes = Nodes::start_with(3, "[limits]\nconnections_max = 4").await;
     let hello = Hello::new(None, Role::Client { name: "test".into() });

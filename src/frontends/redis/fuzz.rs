@@ -8,7 +8,7 @@ use kv_resp::{Protocol, Reply};
 use super::arguments::Arguments;
 
 /// Small enough to be reached.
-const LIMITS: ParserLimits = ParserLimits { arguments_max: 64, bytes_max: 1 << 13 };
+const LIMITS: ParserLimits = ParserLimits { arguments_max: 64, bytes_max: 1 << 13, explanation: "" };
 
 /// Cuts a stream into commands, and reads the words of each as whatever a command may take them for.
 pub fn check(input: &[u8]) {
@@ -19,7 +19,7 @@ pub fn check(input: &[u8]) {
         // A command is an array of words, and so may an answer be.
         let mut written = BytesMut::new();
         Reply::Array(command.iter().cloned().map(Reply::Bulk).collect()).encode(Protocol::Resp2, &mut written);
-        let unlimited = ParserLimits { arguments_max: usize::MAX, bytes_max: usize::MAX };
+        let unlimited = ParserLimits { arguments_max: usize::MAX, bytes_max: usize::MAX, ..LIMITS };
         assert_eq!(Parser::default().next(&mut written, unlimited), Ok(Some(command.clone())));
         assert!(written.is_empty());
         numbers(&command);

@@ -16,16 +16,18 @@ const LENGTH_BYTES_MAX: usize = 32;
 /// A number of this many digits cannot overflow.
 const SHORT_DIGITS_MAX: usize = 9;
 const SHORT_ARGUMENTS_MAX: usize = 8;
-/// The memory of an argument besides its content.
-const ARGUMENT_OVERHEAD: usize = size_of::<Bytes>();
+/// What [`blob::compact`] allocates for the shortest argument.
+const ALLOCATION_BYTES_MIN: usize = 64;
 
 /// How large a command may get.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ParserLimits {
     /// Including the command name.
     pub arguments_max: usize,
-    /// For all arguments, including their overhead.
+    /// For the memory of all arguments, which also limits their number.
     pub bytes_max: usize,
+    /// Ends the error of a command that exceeds them.
+    pub explanation: &'static str,
 }
 
 /// Malformed or oversized input. The connection must be closed.
@@ -35,9 +37,13 @@ pub enum ProtocolError {
     Count,
     #[error("invalid bulk length")]
     Length,
+    #[error("invalid multibulk length: {0}")]
+    TooManyArguments(&'static str),
+    #[error("invalid bulk length: {0}")]
+    TooManyBytes(&'static str),
     #[error("expected '$', got '{}'", .0.escape_ascii())]
     NoBulk(u8),
-    #[error("too big inline request")]
+    #[error("too big inline request: the limit is {} KiB", INLINE_BYTES_MAX >> 10)]
     Inline,
     #[error("unbalanced quotes in request")]
     Quotes,
@@ -84,8 +90,8 @@ impl Parser {
                     let Some(count) = length(input).ok_or(ProtocolError::Count)? else { return Ok(None) };
                     // Redis ignores empty and null arrays.
                     self.partial.missing = usize::try_from(count).unwrap_or(0);
-                    if self.partial.missing > limits.arguments_max {
-                        return Err(ProtocolError::Count);
+                    if self.partial.missing > limits.arguments_max.min(limits.bytes_max / memory(0)) {
+                        return Err(ProtocolError::TooManyArguments(limits.explanation));
                     }
                 }
                 Some(_) => {
@@ -119,9 +125,9 @@ impl Partial {
                 }
                 let Some(length) = length(input).ok_or(ProtocolError::Length)? else { return Ok(false) };
                 let length = usize::try_from(length).map_err(|_| ProtocolError::Length)?;
-                self.bytes = self.bytes.saturating_add(length).saturating_add(ARGUMENT_OVERHEAD);
+                self.bytes = self.bytes.saturating_add(memory(length));
                 if self.bytes > limits.bytes_max {
-                    return Err(ProtocolError::Length);
+                    return Err(ProtocolError::TooManyBytes(limits.explanation));
                 }
                 *self.length.insert(length)
             }
@@ -178,7 +184,7 @@ fn short_command(input: &[u8], limits: ParserLimits) -> Option<(Vec<Bytes>, usiz
         let length = short_length(&mut rest, b'$')?;
         *word = rest.split_off(..length)?;
         rest = rest.strip_prefix(b"\r\n")?;
-        bytes += length + ARGUMENT_OVERHEAD;
+        bytes += memory(length);
     }
     (bytes <= limits.bytes_max)
         .then(|| (words[..count].iter().map(|word| copy(word)).collect(), input.len() - rest.len()))
@@ -196,6 +202,11 @@ fn short_length(input: &mut &[u8], marker: u8) -> Option<usize> {
         }
     }
     None
+}
+
+/// The memory of an argument of this length.
+fn memory(length: usize) -> usize {
+    length.max(ALLOCATION_BYTES_MIN).saturating_add(size_of::<Bytes>())
 }
 
 fn copy(argument: &[u8]) -> Bytes {
@@ -227,7 +238,7 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: ParserLimits = ParserLimits { arguments_max: 8, bytes_max: 1000 };
+    const LIMITS: ParserLimits = ParserLimits { arguments_max: 8, bytes_max: 1000, explanation: "" };
 
     fn parse_all(stream: &[u8], step: usize) -> Result<Vec<Vec<Vec<u8>>>, ProtocolError> {
         let (mut parser, mut input, mut commands) = (Parser::default(), BytesMut::new(), vec![]);
@@ -286,12 +297,12 @@ mod tests {
     fn what_is_too_large_is_refused_before_it_arrives() {
         let long = [b'x'; INLINE_BYTES_MAX];
         let cases: [(&[u8], ProtocolError); 10] = [
-            (b"*9\r\n", ProtocolError::Count),
+            (b"*9\r\n", ProtocolError::TooManyArguments("")),
             (b"*x\r\n", ProtocolError::Count),
             (b"*99999999999999999999\r\n", ProtocolError::Count),
             (b"*0000000000000000000000000000000000000000000", ProtocolError::Count),
-            (b"*1\r\n$1001\r\n", ProtocolError::Length),
-            (b"*2\r\n$600\r\n", ProtocolError::Length),
+            (b"*1\r\n$1001\r\n", ProtocolError::TooManyBytes("")),
+            (b"*2\r\n$600\r\n", ProtocolError::TooManyBytes("")),
             (b"*1\r\n$-1\r\n", ProtocolError::Length),
             (b"*1\r\nPING\r\n", ProtocolError::NoBulk(b'P')),
             (b"get 'a\r\n", ProtocolError::Quotes),
@@ -300,7 +311,9 @@ mod tests {
         for (stream, error) in cases {
             let stream = match error {
                 // The second argument is the one too many.
-                ProtocolError::Length if stream.starts_with(b"*2") => [stream, &[b'x'; 602], b"$600\r\n"].concat(),
+                ProtocolError::TooManyBytes(_) if stream.starts_with(b"*2") => {
+                    [stream, &[b'x'; 602], b"$600\r\n"].concat()
+                }
                 _ => stream.to_vec(),
             };
             assert_eq!(

@@ -21,8 +21,13 @@ use crate::store::statistics::Traffic;
 
 const IDLE_BUFFER_BYTES: usize = 4 << 10;
 const BUSY_BUFFER_BYTES: usize = 64 << 10;
-const ARGUMENTS_MAX: usize = 1 << 20;
-const UNAUTHENTICATED: ParserLimits = ParserLimits { arguments_max: 10, bytes_max: 16 << 10 };
+const UNAUTHENTICATED: ParserLimits = ParserLimits {
+    arguments_max: 10,
+    bytes_max: 16 << 10,
+    explanation: "until the client has authenticated, a command is limited to 10 words and 16 KiB",
+};
+const TOO_LARGE: &str =
+    "the command exceeds limits.message_bytes_max, where a short argument counts about 100 bytes; nothing was done";
 /// The later commands that are read during a long one, to find the end of the input behind them.
 const WATCHED_BYTES_MAX: usize = 1 << 20;
 /// How long both buffers may be full before the client is considered deadlocked.
@@ -37,7 +42,8 @@ pub struct Input {
 
 impl Input {
     pub(super) fn next(&mut self, is_trusted: bool, limits: &NodeLimits) -> Result<Option<Vec<Bytes>>, ProtocolError> {
-        let trusted = ParserLimits { arguments_max: ARGUMENTS_MAX, bytes_max: limits.message_bytes_max as usize };
+        let bytes_max = limits.message_bytes_max as usize;
+        let trusted = ParserLimits { arguments_max: usize::MAX, bytes_max, explanation: TOO_LARGE };
         self.parser.next(&mut self.buffer, if is_trusted { trusted } else { UNAUTHENTICATED })
     }
 

@@ -1,7 +1,7 @@
 //! Sends each command of the table that takes many arguments with very many, on data that makes each one expensive. It
 //! must end or be refused within its time limit. All times are the thread's CPU time, so other load does not matter.
 //!
-//! `KV_ARGUMENTS=1048576` tries the most that a connection accepts. `tests/redis/time_limits.rs` covers what the
+//! `KV_ARGUMENTS=2790000` tries the most that a connection accepts. `tests/redis/time_limits.rs` covers what the
 //! client's node does for a command over different keys of an ordinary bucket.
 
 use std::collections::BTreeSet;
