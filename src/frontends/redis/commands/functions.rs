@@ -1,5 +1,7 @@
 //! `FUNCTION`. `FCALL` runs as a script.
 
+use std::sync::Arc;
+
 use kv_core::glob::Pattern;
 use kv_lua::{Function, Library};
 use kv_rdb::payload;
@@ -13,7 +15,7 @@ use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote, script_e
 use crate::semantics::dump::to_command_error;
 use crate::session::Session;
 use crate::store::Client;
-use crate::store::functions::{change_libraries, too_large};
+use crate::store::functions::{Libraries, change_libraries, too_large};
 
 const ENGINE: &str = "LUA";
 
@@ -28,14 +30,14 @@ pub fn load(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
     let (client, source, replaces) = (session.client.clone(), source.clone(), !options.is_empty());
     Ok(Task::new(Scope::AfterKeys, async move {
         let digest = xxh3_64(&source);
-        let library = client.workers().run(move || Library::load(source)).await.map_err(script_error)?;
+        let library = client.workers().run(move || Library::load(source).map(Arc::new)).await.map_err(script_error)?;
         let add = |libraries, is_repeat| with_library(libraries, &library, replaces, is_repeat);
         change_once(&client, &format!("load {:.QUOTE_BYTES_MAX$}", library.name), digest, add).await?;
-        Ok(Reply::text(library.name))
+        Ok(Reply::text(&library.name))
     }))
 }
 
-fn with_library(mut all: Vec<Library>, new: &Library, replaces: bool, is_repeat: bool) -> CommandResult<Vec<Library>> {
+fn with_library(mut all: Libraries, new: &Arc<Library>, replaces: bool, is_repeat: bool) -> CommandResult<Libraries> {
     match all.iter_mut().find(|known| known.name == new.name) {
         Some(known) if replaces => *known = new.clone(),
         Some(known) if is_repeat && known.source == new.source => {}
@@ -72,7 +74,8 @@ pub fn restore(arguments: &mut Arguments, session: &Session) -> CommandResult<Ta
         }
         let mut restored = vec![];
         for source in sources.map_err(to_command_error)? {
-            restored.push(client.workers().run(move || Library::load(source)).await.map_err(script_error)?);
+            restored
+                .push(client.workers().run(move || Library::load(source).map(Arc::new)).await.map_err(script_error)?);
         }
         let add = |libraries, is_repeat| {
             let kept = if &*policy == "FLUSH" { vec![] } else { libraries };
@@ -85,7 +88,7 @@ pub fn restore(arguments: &mut Arguments, session: &Session) -> CommandResult<Ta
 pub fn delete(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let (client, name) = (session.client.clone(), arguments.bytes()?.clone());
     Ok(Task::new(Scope::AfterKeys, async move {
-        let remove = |mut libraries: Vec<Library>, is_repeat: bool| {
+        let remove = |mut libraries: Libraries, is_repeat: bool| {
             let is_found = libraries.extract_if(.., |library| library.name == name).count() > 0;
             (is_found || is_repeat).then_some(libraries).ok_or(CommandError::other("Library not found"))
         };
@@ -94,7 +97,9 @@ pub fn delete(arguments: &mut Arguments, session: &Session) -> CommandResult<Tas
 }
 
 pub fn flush(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    if !matches!((arguments.keyword().as_deref(), arguments.rest()), (None | Some("ASYNC" | "SYNC"), [])) {
+    let mode = arguments.keyword();
+    arguments.end().map_err(|_| arguments.subcommand_error())?;
+    if !matches!(mode.as_deref(), None | Some("ASYNC" | "SYNC")) {
         return Err(CommandError::other("FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
     let client = session.client.clone();
@@ -107,7 +112,7 @@ async fn change_once(
     client: &Client,
     audited: &str,
     digest: u64,
-    apply: impl Fn(Vec<Library>, bool) -> CommandResult<Vec<Library>>,
+    apply: impl Fn(Libraries, bool) -> CommandResult<Libraries>,
 ) -> CommandResult {
     if client.functions().await.is_ok_and(|catalog| apply(catalog.libraries.to_vec(), false).is_ok()) {
         client.node().announce_repeat(digest).await;
@@ -121,9 +126,9 @@ async fn change_once(
 async fn change(
     client: &Client,
     audited: &str,
-    change: impl Fn(CommandResult<Vec<Library>>) -> CommandResult<Vec<Library>>,
+    change: impl Fn(CommandResult<Libraries>) -> CommandResult<Libraries>,
 ) -> CommandResult {
-    let result = change_libraries(client.node(), change).await;
+    let result = change_libraries(client.node(), &client.channel.shared.functions, change).await;
     client.caller.changed(&format!("function {audited}"), &result);
     result.map(|()| Reply::OK)
 }

@@ -3,7 +3,7 @@
 //! A node caches them from their first use. After a change, the writing node makes its peers' caches outdated before it
 //! replies. A watch covers the peers that it could not reach, and restores.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
@@ -30,41 +30,63 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 pub struct FunctionCache {
     /// With the node's count of changes at the start of the read.
     catalog: RwLock<Option<(u64, Arc<Catalog>)>>,
+    /// What this node has last tried to store. Reading it back needs no decoding.
+    written: RwLock<Arc<Catalog>>,
     reading: Mutex<()>,
     /// Dropping it ends the watch.
     watch: OnceLock<oneshot::Sender<()>>,
 }
 
+pub type Libraries = Vec<Arc<Library>>;
+
 #[derive(Default)]
 pub struct Catalog {
-    pub libraries: Vec<Library>,
-    /// By lowercase name.
-    entries: BTreeMap<Vec<u8>, ScriptInputs>,
+    pub libraries: Libraries,
+    /// The data of the znode.
+    encoded: Bytes,
+    /// By lowercase name. The first call builds it, so that a series of loads does not hash every library each time.
+    entries: OnceLock<BTreeMap<Vec<u8>, ScriptInputs>>,
 }
 
 impl Catalog {
-    fn new(libraries: Vec<Library>) -> CommandResult<Catalog> {
-        let mut entries = BTreeMap::new();
-        for library in &libraries {
-            let (digest, local_source) = (Some(sha1_hex(&library.body()).into()), Some(library.body()));
-            let shared = ScriptInputs { digest, local_source, ..ScriptInputs::default() };
-            for function @ Function { name, .. } in &library.functions {
-                let entry = ScriptInputs { shebang: Some(function.shebang().into()), ..shared.clone() };
-                if entries.insert(name.to_ascii_lowercase().into(), entry).is_some() {
-                    return Err(CommandError::other(format!("Function {name} already exists")));
-                }
+    fn new(libraries: Libraries) -> CommandResult<Catalog> {
+        let mut names = HashSet::with_capacity(libraries.len());
+        for Function { name, .. } in libraries.iter().flat_map(|library| &library.functions) {
+            if !names.insert(name.to_ascii_lowercase()) {
+                return Err(CommandError::other(format!("Function {name} already exists")));
             }
         }
-        Ok(Catalog { libraries, entries })
+        Ok(Catalog { encoded: encode(&libraries)?, libraries, entries: OnceLock::new() })
+    }
+
+    fn decode(encoded: Bytes) -> CommandResult<Catalog> {
+        let damaged =
+            |_| CommandError::other(format!("the znode {FUNCTIONS} holds no libraries; FUNCTION FLUSH overwrites it"));
+        let libraries: Vec<Library> =
+            if encoded.is_empty() { vec![] } else { msgpack::decode(&encoded).map_err(damaged)? };
+        Ok(Catalog { libraries: libraries.into_iter().map(Arc::new).collect(), encoded, entries: OnceLock::new() })
     }
 
     pub fn function_count(&self) -> usize {
-        self.entries.len()
+        self.libraries.iter().map(|library| library.functions.len()).sum()
     }
 
     /// The inputs of the script that calls a function.
     pub fn inputs(&self, name: &[u8]) -> Option<ScriptInputs> {
-        self.entries.get(&name.to_ascii_lowercase()).cloned()
+        self.entries.get_or_init(|| self.index()).get(&name.to_ascii_lowercase()).cloned()
+    }
+
+    fn index(&self) -> BTreeMap<Vec<u8>, ScriptInputs> {
+        let mut entries = BTreeMap::new();
+        for library in &self.libraries {
+            let digest = Some(sha1_hex(&library.body()).into());
+            let shared = ScriptInputs { digest, local_source: Some(library.body()), ..ScriptInputs::default() };
+            for function in &library.functions {
+                let entry = ScriptInputs { shebang: Some(function.shebang().into()), ..shared.clone() };
+                entries.insert(function.name.to_ascii_lowercase().into(), entry);
+            }
+        }
+        entries
     }
 }
 
@@ -82,14 +104,20 @@ impl FunctionCache {
         self.catalog.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    fn decode(&self, encoded: Bytes) -> CommandResult<Arc<Catalog>> {
+        let written = self.written.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = [self.latest(), written].into_iter().find(|catalog| catalog.encoded == encoded);
+        known.map_or_else(|| Catalog::decode(encoded).map(Arc::new), Ok)
+    }
+
     async fn refresh(&self, node: &NodeHandle) -> CommandResult<()> {
         let Ok(_reading) = timeout(node.config.node.timing.request_timeout(), self.reading.lock()).await else {
             return Err(describe(TreeFailure::Unavailable { reason: "an earlier read has no answer".into() }));
         };
         if !self.is_current(node) {
             let changes = node.redis.function_changes.load(Ordering::SeqCst);
-            let catalog = Catalog::new(decode(&read(node).await?.0)?)?;
-            *self.catalog.write().unwrap_or_else(PoisonError::into_inner) = Some((changes, Arc::new(catalog)));
+            let catalog = self.decode(read(node).await?.0)?;
+            *self.catalog.write().unwrap_or_else(PoisonError::into_inner) = Some((changes, catalog));
         }
         Ok(())
     }
@@ -109,11 +137,15 @@ impl FunctionCache {
 /// Atomically replaces the libraries with the result of `change`, which gets an error if they are unreadable.
 pub async fn change_libraries(
     node: &NodeHandle,
-    change: impl Fn(CommandResult<Vec<Library>>) -> CommandResult<Vec<Library>>,
+    cache: &FunctionCache,
+    change: impl Fn(CommandResult<Libraries>) -> CommandResult<Libraries>,
 ) -> CommandResult<()> {
     for _ in 0..WRITE_ATTEMPTS {
         let (old, expected) = read(node).await?;
-        let (path, data) = (FUNCTIONS.into(), encode(&Catalog::new(change(decode(&old))?)?.libraries)?);
+        let new = Catalog::new(change(cache.decode(old.clone()).map(|catalog| catalog.libraries.clone()))?)?;
+        let path = FUNCTIONS.into();
+        let data = new.encoded.clone();
+        *cache.written.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
         let written = match expected {
             // Applications load their libraries at each start.
             _ if data == old => Ok(TreeAnswer::Unchanged),
@@ -166,18 +198,12 @@ async fn perform(node: &NodeHandle, request: TreeRequest) -> Result<TreeAnswer, 
     GatewayConnection::new(node.gateway.clone()).perform(request, node.config.node.timing.request_timeout()).await
 }
 
-fn encode(libraries: &[Library]) -> CommandResult<Bytes> {
+fn encode(libraries: &[Arc<Library>]) -> CommandResult<Bytes> {
     if libraries.is_empty() {
         return Ok(Bytes::new());
     }
-    let data = msgpack::encode(libraries);
+    let data = msgpack::encode(&Vec::from_iter(libraries.iter().map(Arc::as_ref)));
     if data.len() <= FUNCTIONS_BYTES_MAX { Ok(data.into()) } else { Err(too_large()) }
-}
-
-fn decode(data: &[u8]) -> CommandResult<Vec<Library>> {
-    let damaged =
-        |_| CommandError::other(format!("the znode {FUNCTIONS} holds no libraries; FUNCTION FLUSH overwrites it"));
-    if data.is_empty() { Ok(vec![]) } else { msgpack::decode(data).map_err(damaged) }
 }
 
 fn describe(failure: TreeFailure) -> CommandError {
