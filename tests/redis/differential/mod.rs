@@ -136,8 +136,8 @@ async fn notifications_match_redis() {
 }
 
 #[tokio::test]
-async fn field_ttls_match_redis() {
-    let Some(redis) = RedisServer::start_newer().await else { return };
+async fn field_ttls_match_redis_8() {
+    let Some(redis) = RedisServer::start_named("KV_REDIS_8").await else { return };
     compare_newer(redis, large::FIELD_TTL_CASES, specialized::FIELD_TTL_THEMES).await;
 }
 
@@ -211,7 +211,7 @@ async fn a_cluster_with_a_node_of_the_previous_release_matches_a_single_server()
 
 #[tokio::test]
 async fn scripts_match_redis() {
-    let Some(redis) = RedisServer::start_newer().await else { return };
+    let Some(redis) = RedisServer::start_named("KV_REDIS_8").await else { return };
     let nodes = Nodes::start(3).await;
     let mut runner = Runner::new(&redis, &nodes.addresses);
     let corpus = fs::read_to_string("tests/redis/scripts.txt").unwrap();

@@ -56,6 +56,7 @@ const VALKEY: &[Definition] = &[
     ("SETNX", Key, Exact, "$key $digit"),
     ("DELIFEQ", Key, Exact, "$key $digit"),
     ("HSETEX", Key, Exact, "$key $presence FIELDS 1 a $digit"),
+    ("HEXPIREAT", Key, Exact, "$key 4000000000 $condition FIELDS 1 a | $key 4000000001 XX $condition FIELDS 1 a"),
     ("HGETALL", Key, UnorderedPairs, "$key"),
 ];
 

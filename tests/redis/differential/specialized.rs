@@ -109,10 +109,10 @@ const GENERIC: &[Definition] =
     &[("OBJECT", Key, SameType, "ENCODING $key | REFCOUNT $key"), ("MOVE", General, Exact, "$key $database")];
 
 const FIELD_EXPIRY: &[Definition] = &[
-    ("HEXPIRE", Key, Exact, "$key $seconds $field_condition $counted_fields"),
-    ("HPEXPIRE", Key, Exact, "$key $ms $field_condition $counted_fields"),
-    ("HEXPIREAT", Key, Exact, "$key $at_seconds $field_condition $counted_fields"),
-    ("HPEXPIREAT", Key, Exact, "$key $at_ms $field_condition $counted_fields"),
+    ("HEXPIRE", Key, Exact, "$key $seconds $expiring_fields"),
+    ("HPEXPIRE", Key, Exact, "$key $ms $expiring_fields"),
+    ("HEXPIREAT", Key, Exact, "$key $at_seconds $expiring_fields"),
+    ("HPEXPIREAT", Key, Exact, "$key $at_ms $expiring_fields"),
     ("HTTL", Key, Time { per_second: 1 }, "$key $counted_fields"),
     ("HPTTL", Key, Time { per_second: 1000 }, "$key $counted_fields"),
     ("HEXPIRETIME", Key, Time { per_second: 1 }, "$key $counted_fields"),
@@ -171,6 +171,10 @@ pub const RULES: &[(&str, &str)] = &[
     ("$field_ttl", " | $expiry | $expiry | $expiry | PERSIST | keepttl"),
     ("$existence", " | | FNX | fxx"),
     ("$counted_pairs", "FIELDS 1 $field $value | FIELDS 2 $field 1 $field 2 | FIELDS $count a 1"),
-    ("$field_condition", " | $condition"),
+    (
+        "$expiring_fields",
+        "$field_condition $counted_fields | $counted_fields $condition | NX $counted_fields $condition",
+    ),
+    ("$field_condition", " | | $condition | $condition | $counted_fields"),
     ("$counted_fields", "FIELDS 1 $field | FIELDS 2 a b | FIELDS 3 $field $field $field | FIELDS $count a"),
 ];

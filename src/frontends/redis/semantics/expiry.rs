@@ -77,7 +77,7 @@ pub fn persist(_: &mut Arguments, entry: &mut Entry) -> CommandResult {
     Ok(Reply::Integer(expires.into()))
 }
 
-/// The options of `EXPIRE`.
+/// The options of `EXPIRE` and `HEXPIRE`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Conditions {
     nx: bool,
@@ -90,28 +90,33 @@ impl Conditions {
     fn parse(arguments: &mut Arguments) -> CommandResult<Conditions> {
         let mut given = Conditions::default();
         while let Some(option) = arguments.optional() {
-            match &*Keyword::new(option) {
-                "NX" => given.nx = true,
-                "XX" => given.xx = true,
-                "GT" => given.gt = true,
-                "LT" => given.lt = true,
-                _ => return Err(CommandError::other(format!("Unsupported option {}", quote(option, QUOTE_BYTES_MAX)))),
+            if !given.add(&Keyword::new(option)) {
+                return Err(CommandError::other(format!("Unsupported option {}", quote(option, QUOTE_BYTES_MAX))));
             }
         }
-        if given.nx && (given.xx || given.gt || given.lt) {
-            return Err(CommandError::other("NX and XX, GT or LT options at the same time are not compatible"));
-        }
-        if given.gt && given.lt {
-            return Err(CommandError::other("GT and LT options at the same time are not compatible"));
-        }
-        Ok(given)
+        given.check().map(|()| given).map_err(CommandError::other)
     }
 
-    /// `HEXPIRE` takes at most one.
-    pub fn parse_one(arguments: &mut Arguments) -> Conditions {
-        let given = ["NX", "XX", "GT", "LT"].iter().position(|option| arguments.skip_keyword(option));
-        let [nx, xx, gt, lt] = std::array::from_fn(|index| given == Some(index));
-        Conditions { nx, xx, gt, lt }
+    /// Returns whether `option` is a condition.
+    pub fn add(&mut self, option: &str) -> bool {
+        match option {
+            "NX" => self.nx = true,
+            "XX" => self.xx = true,
+            "GT" => self.gt = true,
+            "LT" => self.lt = true,
+            _ => return false,
+        }
+        true
+    }
+
+    pub fn check(self) -> Result<(), &'static str> {
+        if self.nx && (self.xx || self.gt || self.lt) {
+            return Err("NX and XX, GT or LT options at the same time are not compatible");
+        }
+        if self.gt && self.lt {
+            return Err("GT and LT options at the same time are not compatible");
+        }
+        Ok(())
     }
 
     pub fn allows(self, current_ms: Option<u64>, new_ms: u64) -> bool {

@@ -1,4 +1,4 @@
-//! `HEXPIRE` and its family, as in Redis 7.4. Each replies one number for each field.
+//! `HEXPIRE` and its family, as in Redis 8. Each replies one number for each field.
 
 use bytes::Bytes;
 use kv_core::collection::Collection;
@@ -8,8 +8,8 @@ use kv_resp::Reply;
 use super::entry::Entry;
 use super::events::Event;
 use super::expiry::{Conditions, TimeFormat};
-use crate::arguments::Arguments;
-use crate::error::{CommandError, CommandResult};
+use crate::arguments::{Arguments, Keyword};
+use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 
 const EXPIRY_MS_MAX: u64 = (1 << 46) - 1;
 
@@ -19,14 +19,15 @@ const UNCHANGED: i64 = 0;
 const CHANGED: i64 = 1;
 const DELETED: i64 = 2;
 
-pub(super) const INVALID_COUNT: &str = "Number of fields must be a positive integer";
+pub(super) const REPEATED_FIELDS: &str = "FIELDS keyword specified multiple times";
+pub(super) const MISSING_FIELDS: &str = "missing FIELDS argument";
 
 pub fn expire(arguments: &mut Arguments, entry: &mut Entry, format: TimeFormat) -> CommandResult {
     let now_ms = entry.now_ms();
     let expired_until_ms = entry.expired_until_ms;
     let reply = entry.update(Hash, |hash| {
-        let (at_ms, conditions) = (parse_time(arguments, format, now_ms)?, Conditions::parse_one(arguments));
-        let fields = parse_fields(arguments, "Parameter `numFields` should be greater than 0")?;
+        let at_ms = parse_time(arguments, format, now_ms)?;
+        let (conditions, fields) = parse_options(arguments)?;
         check_may_expire(hash)?;
         for_each(hash, fields, |hash, field, current_ms| {
             Ok(match conditions.allows(current_ms, at_ms) {
@@ -44,7 +45,7 @@ pub fn expire(arguments: &mut Arguments, entry: &mut Entry, format: TimeFormat) 
 pub fn ttl(arguments: &mut Arguments, entry: &mut Entry, format: TimeFormat) -> CommandResult {
     let now_ms = entry.now_ms();
     entry.read(Hash, |hash| {
-        for_each(&mut hash.clone(), parse_fields(arguments, INVALID_COUNT)?, |_, _, current_ms| {
+        for_each(&mut hash.clone(), parse_fields(arguments)?, |_, _, current_ms| {
             Ok(current_ms.map_or(NO_TTL, |at_ms| format.rounded_up(at_ms, now_ms)))
         })
     })
@@ -52,7 +53,7 @@ pub fn ttl(arguments: &mut Arguments, entry: &mut Entry, format: TimeFormat) -> 
 
 pub fn persist(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     entry.update(Hash, |hash| {
-        for_each(hash, parse_fields(arguments, INVALID_COUNT)?, |hash, field, current_ms| {
+        for_each(hash, parse_fields(arguments)?, |hash, field, current_ms| {
             hash.set_field_expiry(field, None)?;
             Ok(current_ms.map_or(NO_TTL, |_| CHANGED))
         })
@@ -76,14 +77,47 @@ pub(super) fn check_may_expire(hash: &Collection) -> CommandResult<()> {
     ))
 }
 
-pub(super) fn parse_fields<'a>(
+/// The conditions may precede or follow the fields. Redis takes only one, but Valkey also logs `XX` with `GT` or `LT`.
+fn parse_options<'a>(arguments: &mut Arguments<'a>) -> CommandResult<(Conditions, &'a [Bytes])> {
+    let mut conditions = Conditions::default();
+    let mut fields = None;
+    while let Some(word) = arguments.optional() {
+        match &*Keyword::new(word) {
+            "FIELDS" if fields.is_some() => return Err(CommandError::other(REPEATED_FIELDS)),
+            "FIELDS" if arguments.rest().len() < 2 => {
+                return Err(CommandError::other("FIELDS requires at least numfields and one field argument"));
+            }
+            "FIELDS" => fields = Some(take_fields(arguments, 1, "Parameter `numFields` should be greater than 0")?),
+            option if conditions.add(option) => {}
+            _ => return Err(unknown_argument(word)),
+        }
+    }
+    let fields = fields.ok_or(CommandError::other(MISSING_FIELDS))?;
+    conditions.check().map_err(|_| CommandError::other("Multiple condition flags specified"))?;
+    Ok((conditions, fields))
+}
+
+pub(super) fn unknown_argument(word: &[u8]) -> CommandError {
+    CommandError::other(format!("unknown argument: {}", quote(word, QUOTE_BYTES_MAX)))
+}
+
+/// The count and the words after `FIELDS`, where options may follow them.
+pub(super) fn take_fields<'a>(
     arguments: &mut Arguments<'a>,
+    words_per_field: usize,
     invalid_count: &'static str,
 ) -> CommandResult<&'a [Bytes]> {
+    let count = arguments.clamped().ok().filter(|count| (1..=i32::MAX as usize).contains(count));
+    let words = words_per_field * count.ok_or(CommandError::other(invalid_count))?;
+    arguments.take(words).map_err(|_| CommandError::other("wrong number of arguments"))
+}
+
+/// For the commands without options.
+pub(super) fn parse_fields<'a>(arguments: &mut Arguments<'a>) -> CommandResult<&'a [Bytes]> {
     if !arguments.skip_keyword("FIELDS") {
         return Err(CommandError::other("Mandatory argument FIELDS is missing or not at the right position"));
     }
-    if arguments.at_least(1, invalid_count)? != arguments.rest().len() {
+    if arguments.at_least(1, "Number of fields must be a positive integer")? != arguments.rest().len() {
         return Err(CommandError::other("The `numfields` parameter must match the number of arguments"));
     }
     Ok(arguments.rest())

@@ -8,10 +8,12 @@ use kv_resp::Reply;
 use super::elements::bulk;
 use super::entry::Entry;
 use super::expiry::TimeFormat;
-use super::field_expiry::{INVALID_COUNT, check_may_expire, parse_fields, parse_time};
+use super::field_expiry::{
+    MISSING_FIELDS, REPEATED_FIELDS, check_may_expire, parse_fields, parse_time, take_fields, unknown_argument,
+};
 use super::hashes::values;
 use crate::arguments::{Arguments, Keyword};
-use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
+use crate::error::{CommandError, CommandResult};
 
 #[derive(Clone, Copy, PartialEq)]
 enum TtlChange {
@@ -75,9 +77,7 @@ impl<'a> Options<'a> {
                         return Err(CommandError::Syntax);
                     }
                 }
-                (name, None) if name != flag => {
-                    return Err(CommandError::other(format!("unknown argument: {}", quote(word, QUOTE_BYTES_MAX))));
-                }
+                (name, None) if name != flag => return Err(unknown_argument(word)),
                 _ if options.ttl.is_some() => return Err(only_one(&format!("EX, PX, EXAT, PXAT or {flag}"))),
                 (_, None) => options.ttl = Some(flag_change),
                 _ if arguments.rest().is_empty() => return Err(CommandError::other("missing expire time")),
@@ -88,25 +88,23 @@ impl<'a> Options<'a> {
                 }
             }
         }
-        if options.fields.is_empty() { Err(CommandError::other("missing FIELDS argument")) } else { Ok(options) }
+        if options.fields.is_empty() { Err(CommandError::other(MISSING_FIELDS)) } else { Ok(options) }
     }
 
     fn parse_fields(&mut self, arguments: &mut Arguments<'a>, words_per_field: usize) -> CommandResult<()> {
         if !self.fields.is_empty() {
-            return Err(CommandError::other("FIELDS keyword specified multiple times"));
+            return Err(CommandError::other(REPEATED_FIELDS));
         }
         if arguments.rest().is_empty() {
             return Err(CommandError::Arity(arguments.command()));
         }
-        let count = arguments.clamped().ok().filter(|count| (1..=i32::MAX as usize).contains(count));
-        let words = words_per_field * count.ok_or(CommandError::other("invalid number of fields"))?;
-        self.fields = arguments.take(words).map_err(|_| CommandError::other("wrong number of arguments"))?;
+        self.fields = take_fields(arguments, words_per_field, "invalid number of fields")?;
         Ok(())
     }
 }
 
 pub fn hgetdel(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
-    entry.update(Hash, |hash| take_values(hash, parse_fields(arguments, INVALID_COUNT)?))
+    entry.update(Hash, |hash| take_values(hash, parse_fields(arguments)?))
 }
 
 fn take_values(hash: &mut Collection, fields: &[Bytes]) -> CommandResult {
