@@ -28,7 +28,8 @@ local function parse_arguments(...)
     return { function_name = first, callback = second }
   end
   check(count == 1, "wrong number of arguments to redis.register_function")
-  check(type(first) == "table", "a single argument to redis.register_function must be a table of named arguments")
+  check(type(first) == "table",
+    "calling redis.register_function with a single argument is only applicable to Lua table")
   local named = {}
   for name, value in pairs(first) do
     name = type(name) == "string" and name:lower()
@@ -51,7 +52,8 @@ function registry.run_library(chunk, lists)
     check(is_loading, "redis.register_function can only be called on FUNCTION LOAD command")
     local arguments = parse_arguments(...)
     local name = arguments.function_name
-    check(name:find("^[%w_]+$"), "a function's name must consist of letters, digits and underscores")
+    check(name:find("^[%w_]+$"),
+      "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long")
     check(not callbacks[name:lower()], "Function already exists in the library")
     callbacks[name:lower()] = arguments.callback
     if lists then

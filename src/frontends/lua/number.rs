@@ -49,18 +49,17 @@ pub(super) fn truncate(number: f64) -> i64 {
     if number < i64::MAX as f64 { number as i64 } else { i64::MIN }
 }
 
-/// Parses the longest prefix of `text` that is a number, and returns its length too. Accepts what `strtod` accepts,
-/// except hexadecimal fractions.
+/// Parses the longest prefix of `text` that is a number, and returns its length too. Accepts what `strtod` accepts.
 pub fn parse_prefix(text: &[u8]) -> Option<(f64, usize)> {
     let skip_sign = |at: usize| at + usize::from(matches!(text.get(at), Some(b'+' | b'-')));
     let skip_digits = |at: usize| at + text[at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
     let start = skip_sign(0);
     let has =
         |word: &str| text[start..].get(..word.len()).is_some_and(|head| head.eq_ignore_ascii_case(word.as_bytes()));
-    if has("0x") && text.get(start + 2).is_some_and(u8::is_ascii_hexdigit) {
-        let digits = text[start + 2..].iter().map_while(|byte| char::from(*byte).to_digit(16));
-        let (value, end) = digits.fold((0.0, start + 2), |(sum, end), digit| (sum * 16.0 + f64::from(digit), end + 1));
-        return Some((if text[0] == b'-' { -value } else { value }, end));
+    if has("0x")
+        && let Some((value, length)) = parse_hexadecimal(&text[start + 2..])
+    {
+        return Some((if text[0] == b'-' { -value } else { value }, start + 2 + length));
     }
     let mut end = skip_digits(start);
     if text.get(end) == Some(&b'.') {
@@ -73,6 +72,41 @@ pub fn parse_prefix(text: &[u8]) -> Option<(f64, usize)> {
         end = skip_digits(skip_sign(end + 1));
     }
     Some((str::from_utf8(&text[..end]).ok()?.parse().ok()?, end))
+}
+
+/// Like [`parse_prefix`], for what follows `0x`: digits with an optional point, and an optional exponent such as `p-3`.
+fn parse_hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
+    let digits_at = |at: usize| text[at..].iter().map_while(|byte| char::from(*byte).to_digit(16));
+    let whole_len = digits_at(0).count();
+    let fraction_start = whole_len + usize::from(text.get(whole_len) == Some(&b'.'));
+    let fraction_len = digits_at(fraction_start).count();
+    if whole_len + fraction_len == 0 {
+        return None;
+    }
+    let mut end = fraction_start + fraction_len;
+    let mut mantissa = 0_u64;
+    let mut exponent = -4 * fraction_len as i64;
+    for digit in digits_at(0).chain(digits_at(fraction_start)) {
+        if mantissa >> 60 == 0 {
+            mantissa = (mantissa << 4) | u64::from(digit);
+        } else {
+            // The digits that do not fit only decide a tie in the rounding.
+            mantissa |= u64::from(digit != 0);
+            exponent += 4;
+        }
+    }
+    if let [b'p' | b'P', rest @ ..] = &text[end..] {
+        let sign_len = usize::from(matches!(rest, [b'+' | b'-', ..]));
+        let length = sign_len + rest[sign_len..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+        // As a float, a power of any length saturates.
+        if let Ok(power) = str::from_utf8(&rest[..length]).ok()?.parse::<f64>() {
+            exponent = exponent.saturating_add(power as i64);
+            end += 1 + length;
+        }
+    }
+    // Each half of the power is an exact float, although the whole may not be.
+    let exponent = exponent.clamp(-2000, 2000) as i32;
+    Some((mantissa as f64 * 2_f64.powi(exponent / 2) * 2_f64.powi(exponent - exponent / 2), end))
 }
 
 /// Reads an integer of one to eight bytes, most significant first.

@@ -29,6 +29,7 @@ pub(super) struct JsonSettings {
     pub keep_buffer: i32,
     pub encode_invalid_numbers: i32,
     pub decode_invalid_numbers: i32,
+    pub decode_array_with_array_mt: i32,
 }
 
 impl JsonSettings {
@@ -50,6 +51,7 @@ impl Default for JsonSettings {
             keep_buffer: Self::ON,
             encode_invalid_numbers: Self::OFF,
             decode_invalid_numbers: Self::ON,
+            decode_array_with_array_mt: Self::OFF,
         }
     }
 }

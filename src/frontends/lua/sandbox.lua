@@ -19,11 +19,14 @@ for _, name in ipairs {
 } do
   globals[name] = _G[name]
 end
-for _, name in ipairs { "bit", "cjson", "cmsgpack", "coroutine", "math", "string", "struct", "table" } do
+for _, name in ipairs { "bit", "cjson", "cmsgpack", "coroutine", "math", "os", "string", "struct", "table" } do
   globals[name] = readonly(_G[name])
 end
 local environment = readonly(globals, readonly { __index = refuse_global })
 globals._G = environment
+
+-- For `cjson.decode_array_with_array_mt`.
+registry.array_metatable = readonly { __is_cjson_array = true }
 
 local string_metatable = getmetatable("")
 string_metatable.__metatable = readonly { __index = globals.string }

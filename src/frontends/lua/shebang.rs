@@ -7,6 +7,9 @@ const SOURCE_BYTES_MAX: usize = 4 << 20;
 /// The longest part of a shebang that an error message repeats.
 const QUOTE_BYTES_MAX: usize = 256;
 
+const INVALID_NAME: &str =
+    "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
+
 /// What a script declares in its shebang.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Flags {
@@ -67,7 +70,8 @@ pub(super) fn split_library(source: &[u8]) -> Result<(String, &[u8]), Reply> {
     let end = source.iter().position(|byte| *byte == b'\n').ok_or_else(|| error("Invalid library metadata", b""))?;
     let line = String::from_utf8_lossy(&source[..end]).replace(['"', '\''], "");
     let (mut words, mut name) = (line.split_ascii_whitespace(), None);
-    let engine = words.next().unwrap_or_default();
+    // The engine follows `#!` without a space.
+    let engine = if line.starts_with([' ', '\t']) { "" } else { words.next().unwrap_or_default() };
     for word in words {
         let Some((_, value)) = word.split_once('=').filter(|(option, _)| option.eq_ignore_ascii_case("name")) else {
             return Err(error("Invalid metadata value given: ", word.as_bytes()));
@@ -78,7 +82,7 @@ pub(super) fn split_library(source: &[u8]) -> Result<(String, &[u8]), Reply> {
     }
     let name = name.ok_or_else(|| error("Library name was not given", b""))?;
     if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
-        return Err(error("a library's name must consist of letters, digits and underscores", b""));
+        return Err(error(INVALID_NAME, b""));
     }
     if !engine.eq_ignore_ascii_case("lua") {
         return Err(error(&format!("Engine '{engine:.QUOTE_BYTES_MAX$}' not found"), b""));

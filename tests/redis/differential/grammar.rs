@@ -160,7 +160,7 @@ pub const RULES: &[(&str, &str)] = &[
     ("$min", "-9223372036854775808"),
     ("$malformed", "$empty | $padded | +1 | 01 | -0 | - | 1.0 | 1e2 | x | 9223372036854775808 | -9223372036854775809"),
     ("$float", "0.5 | -1.25 | 10.75 | 3.0e3 | .5 | 5. | 0.1 | $odd_float"),
-    ("$odd_float", "inf | -inf | infinity | nan | -0.0 | 1e17 | 1e-5 | 1e-20 | 1e5000 | 1e | 0x10"),
+    ("$odd_float", "inf | -inf | infinity | nan | -0.0 | 1e17 | 1e-5 | 1e-20 | 1e5000 | 1e | 0x10 | -0x1.8p1"),
     ("$offset", "$small | $small | 0 | 6 | 21 | 4294967296 | $malformed"),
     ("$unit", " | BYTE | BIT | bit"),
     ("$set", "NX | XX | GET | get | KEEPTTL | $expiry | $expiry"),

@@ -43,9 +43,9 @@ pub(super) fn install(lua: &Lua) {
     }
 }
 
-/// If the first argument is a read-only proxy, pushes the table behind it.
-fn push_proxied(lua: &Lua) -> bool {
-    if lua.top() == 0 || !lua.push_metatable(1) {
+/// If the value is a read-only proxy, pushes the table behind it.
+pub(super) fn push_proxied(lua: &Lua, index: i32) -> bool {
+    if lua.top() == 0 || !lua.push_metatable(index) {
         return false;
     }
     let is_proxy = lua.look_up(REGISTRY) == Value::Table;
@@ -56,14 +56,14 @@ fn push_proxied(lua: &Lua) -> bool {
 }
 
 fn read_through_proxy(lua: &Lua) -> Result {
-    if push_proxied(lua) {
+    if push_proxied(lua, 1) {
         lua.replace(1);
     }
     Ok(())
 }
 
 fn refuse_proxy(lua: &Lua) -> Result {
-    if push_proxied(lua) {
+    if push_proxied(lua, 1) {
         lua.push_str(READONLY);
         return Err(Error::Raised);
     }

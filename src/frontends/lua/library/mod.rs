@@ -18,7 +18,8 @@ mod strings;
 mod structs;
 
 pub(super) use self::guards::READONLY;
-use super::vm::{GLOBALS, Lua, Value};
+use super::budget::thread_cpu_time;
+use super::vm::{GLOBALS, Lua, Result, Value};
 
 pub(super) fn install(lua: &Lua) {
     guards::install(lua);
@@ -28,9 +29,17 @@ pub(super) fn install(lua: &Lua) {
     extend(lua, "cmsgpack", msgpack::install);
     extend(lua, "coroutine", coroutines::install);
     extend(lua, "math", random::install);
+    extend(lua, "os", |lua| lua.define("clock", clock));
     extend(lua, "redis", redis::install);
     extend(lua, "string", strings::install);
     extend(lua, "struct", structs::install);
+}
+
+/// `os.clock`, the only function of `os` that Redis offers.
+fn clock(lua: &Lua) -> Result<i32> {
+    lua.charge(20)?;
+    lua.push_number(thread_cpu_time().as_secs_f64());
+    Ok(1)
 }
 
 /// Calls `fill` with a global table on top of the stack. Creates the table if necessary.

@@ -197,6 +197,12 @@ impl Lua<'_> {
         unsafe { ffi::lua_getmetatable(self.state, index) != 0 }
     }
 
+    /// Pops the metatable of the new table below it.
+    pub fn set_metatable(&self) {
+        assert!(self.is_table(-1) && self.is_table(-2));
+        unsafe { ffi::lua_setmetatable(self.state, -2) };
+    }
+
     /// Replaces the key on top of the stack with its value in `table`.
     pub fn look_up(&self, table: i32) -> Value<'_> {
         assert!(self.is_table(table));

@@ -3,6 +3,7 @@
 use kv_resp::Reply;
 
 use super::entry::{Entry, Primitive};
+use super::scores::parse_number;
 use crate::arguments::{Arguments, parse_integer};
 use crate::error::{CommandError, CommandResult};
 
@@ -48,13 +49,9 @@ pub(super) fn float(text: &[u8]) -> CommandResult<String> {
     })
 }
 
-/// Accepts infinity if it is spelled out, and hexadecimal integers, as Redis does.
+/// Accepts infinity only if it is spelled out.
 fn parse_float(text: &str) -> Option<f64> {
-    if let Some((sign @ ("" | "+" | "-"), digits)) = text.split_once("0x").or(text.split_once("0X")) {
-        let magnitude = u64::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'))? as f64;
-        return Some(if sign == "-" { -magnitude } else { magnitude });
-    }
-    text.parse().ok().filter(|number: &f64| number.is_finite() || number.is_infinite() && text.contains(['i', 'I']))
+    parse_number(text.as_bytes()).filter(|number| number.is_finite() || text.contains(['i', 'I']))
 }
 
 /// Adds in fixed point, so that 0.1 + 0.2 is 0.3. Numbers that do not fit are added as `f64`.

@@ -17,9 +17,11 @@ pub fn reply(score: f64) -> Reply {
 
 /// Rejects NaN, and numbers that overflow or that round to zero.
 pub fn parse(text: &[u8]) -> CommandResult<f64> {
+    let is_hexadecimal = text.iter().any(|byte| byte.eq_ignore_ascii_case(&b'x'));
+    let (radix, exponent_mark) = if is_hexadecimal { (16, b'p') } else { (10, b'e') };
     let is_in_range = |score: &f64| {
-        let mut mantissa = text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
-        score.is_finite() && *score != 0.0 || !mantissa.any(|byte| matches!(byte, b'1'..=b'9'))
+        let mut mantissa = text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&exponent_mark));
+        score.is_finite() && *score != 0.0 || !mantissa.any(|byte| char::from(*byte).to_digit(radix) > Some(0))
     };
     parse_number(text).filter(is_in_range).ok_or(CommandError::other("value is not a valid float"))
 }

@@ -2,7 +2,7 @@
 
 use crate::number;
 use crate::run_state::JsonSettings;
-use crate::vm::{Error, Lua, Result};
+use crate::vm::{Error, Lua, REGISTRY, Result};
 
 /// Pushes the value of the JSON text in the first argument.
 pub(super) fn decode(lua: &Lua, settings: JsonSettings) -> Result {
@@ -81,7 +81,12 @@ impl Decoder<'_> {
     }
 
     fn array(&mut self, depth: i32) -> Result {
-        let (mut has_more, mut length) = (self.open(Token::ArrayEnd, depth)?, 0);
+        let mut has_more = self.open(Token::ArrayEnd, depth)?;
+        if self.settings.decode_array_with_array_mt == JsonSettings::ON {
+            self.lua.push_field(REGISTRY, "array_metatable");
+            self.lua.set_metatable();
+        }
+        let mut length = 0;
         while has_more {
             self.value(depth)?;
             length += 1;

@@ -1,5 +1,6 @@
 //! `cjson.encode`.
 
+use crate::library::guards::push_proxied;
 use crate::number;
 use crate::run_state::JsonSettings;
 use crate::vm::{Error, Lua, Result, Value};
@@ -34,30 +35,49 @@ impl Encoder<'_> {
             Value::Number(number) => self.number(number),
             Value::String(text) => self.string(text),
             Value::Table => match self.array_length(index, depth + 1)? {
-                0 => self.object(index, depth + 1),
-                length => self.array(index, length, depth + 1),
+                None => self.object(index, depth + 1),
+                Some(length) => self.array(index, length, depth + 1),
             },
             Value::Function | Value::Coroutine => Err(unsupported(self.lua.type_name(index), "type not supported")),
         }
     }
 
-    /// Zero for a table that is encoded as an object.
-    fn array_length(&self, table: i32, depth: i32) -> Result<i32> {
+    /// `None` for a table that is encoded as an object.
+    fn array_length(&self, table: i32, depth: i32) -> Result<Option<i32>> {
         let JsonSettings { encode_max_depth, sparse_convert, sparse_ratio, sparse_safe, .. } = self.settings;
         if depth > encode_max_depth.min(JsonSettings::DEPTH_MAX) {
             return Err(Error::Message(format!("Cannot serialise, excessive nesting ({depth})")));
         }
+        if self.is_marked_as_array(table)? {
+            return Ok(Some(self.lua.length(table) as i32));
+        }
         let (length, entries) = self.lua.array_shape(table)?.unwrap_or_default();
         match sparse_ratio > 0 && length > entries.saturating_mul(sparse_ratio).max(sparse_safe) {
-            false => Ok(length),
-            true if sparse_convert == JsonSettings::ON => Ok(0),
+            false => Ok((length > 0).then_some(length)),
+            true if sparse_convert == JsonSettings::ON => Ok(None),
             true => Err(unsupported("table", "excessively sparse array")),
         }
     }
 
+    fn is_marked_as_array(&self, table: i32) -> Result<bool> {
+        let top = self.lua.top();
+        self.lua.reserve(3)?;
+        if !self.lua.push_metatable(table) {
+            return Ok(false);
+        }
+        push_proxied(self.lua, -1);
+        self.lua.push_field(-1, "__is_cjson_array");
+        let is_marked = self.lua.is_true(-1);
+        self.lua.set_top(top);
+        Ok(is_marked)
+    }
+
     fn array(&mut self, table: i32, length: i32, depth: i32) -> Result {
+        self.output.push(b'[');
         for position in 1..=length {
-            self.output.push(if position == 1 { b'[' } else { b',' });
+            if position > 1 {
+                self.output.push(b',');
+            }
             self.lua.push_element(table, position);
             self.value(self.lua.top(), depth)?;
             self.lua.pop(1);

@@ -24,6 +24,7 @@ const FUNCTIONS: &[(&str, Function)] = &[
     ("encode_keep_buffer", |lua| configure(lua, &[(SWITCH, |all| &mut all.keep_buffer)])),
     ("encode_number_precision", |lua| configure(lua, &[(Domain::Integers(1..=14), |all| &mut all.number_precision)])),
     ("decode_invalid_numbers", |lua| configure(lua, &[(SWITCH, |all| &mut all.decode_invalid_numbers)])),
+    ("decode_array_with_array_mt", |lua| configure(lua, &[(SWITCH, |all| &mut all.decode_array_with_array_mt)])),
     ("encode_invalid_numbers", |lua| {
         configure(lua, &[(Domain::Words(&["off", "on", "null"]), |all| &mut all.encode_invalid_numbers)])
     }),
