@@ -22,6 +22,7 @@ const LIBRARIES: &[&str] = &[
     "redis.register_function('f', function() end) redis.register_function('f', function() end)",
     "redis.register_function('f', 1)",
     "redis.register_function()",
+    "redis.register_function('f-1', function() end)",
     "redis.register_function{function_name = 'f'}",
     "redis.register_function{function_name = 'f', callback = function() end, flags = {'odd'}}",
     "redis.register_function{function_name = 'f', callback = function() end, odd = 1}",
@@ -37,6 +38,8 @@ const OTHER_COMMANDS: &[&str] = &[
     "FUNCTION LOAD \"#!lua\n\"",
     "FUNCTION LOAD \"#!lua name=a name=b\n\"",
     "FUNCTION LOAD \"#!lua name=a flags=\n\"",
+    "FUNCTION LOAD \"#!lua name=a-b\n\"",
+    "FUNCTION LOAD \"#! name=a\n\"",
     "FUNCTION LOAD #!lua",
     "FUNCTION LOAD return",
     "FUNCTION LOAD odd return",
@@ -49,6 +52,7 @@ const OTHER_COMMANDS: &[&str] = &[
     "FCALL g 0",
     "FCALL f 2 k",
     "FCALL f -1",
+    "FCALL f x",
     "COMMAND GETKEYS FCALL f 2 a b c",
     "EVAL \"return {KEYS[1], type(redis.register_function)}\" 1 k",
     "FLUSHALL; SCRIPT FLUSH; FCALL f 0",
@@ -93,7 +97,6 @@ async fn functions_match_redis() {
     for top_level in ["while true do end", "redis.call('ping')", "redis.register_function('a b', function() end)"] {
         kv.expect(&load("bad", &format!("redis.register_function('g', function() end) {top_level}")), "-ERR").await;
     }
-    kv.expect(&load("a-b", ""), "-ERR a library's name").await;
     let large = |name| define(name, &format!("return #'{}'", "x".repeat(999_000)));
     kv.expect(&format!("{}; FCALL large 1 k", large("large")), "999000").await;
     kv.expect(&large("larger"), "-ERR all function libraries together are limited").await;

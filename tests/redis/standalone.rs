@@ -2,6 +2,7 @@
 
 mod access;
 mod cache;
+mod commands;
 mod copies;
 mod directives;
 mod dumps;

@@ -92,6 +92,7 @@ async fn no_write_takes_effect_during_a_pause() {
     for _ in 0..20 {
         until_true("the writer has advanced", async || admin.last_reply("GET n").await != last).await;
         last = admin.last_reply("CLIENT PAUSE 1000000 WRITE; GET n").await;
+        until_true("the writer waits", async || info(&mut admin).await["blocked_clients"] == "1").await;
         for _ in 0..20 {
             admin.expect("GET n", &last).await;
         }

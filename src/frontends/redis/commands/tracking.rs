@@ -98,22 +98,31 @@ fn check_modes(wanted: &mut Tracking, broadcasts: bool, current: Option<&Trackin
         switched("OPTIN/OPTOUT mode")
     } else {
         wanted.prefixes.extend((broadcasts && wanted.prefixes.is_empty()).then(Bytes::new));
-        wanted.prefixes.extend(current.iter().flat_map(|current| current.prefixes.clone()));
-        return check_prefixes(&mut wanted.prefixes);
+        return merge_prefixes(&mut wanted.prefixes, current.map_or(&[], |current| &current.prefixes));
     }))
 }
 
-fn check_prefixes(prefixes: &mut Vec<Bytes>) -> CommandResult<()> {
-    if prefixes.len() > PREFIXES_MAX {
+/// Adds the current prefixes to the new ones. Unlike in Redis, a prefix may be repeated.
+fn merge_prefixes(new: &mut Vec<Bytes>, current: &[Bytes]) -> CommandResult<()> {
+    if new.len() + current.len() > PREFIXES_MAX {
         return Err(CommandError::other(format!("a connection can track at most {PREFIXES_MAX} prefixes")));
     }
-    prefixes.cold_sort();
-    prefixes.dedup();
-    let Some(pair) = prefixes.windows(2).find(|pair| pair[1].starts_with(&pair[0])) else { return Ok(()) };
-    let [short, long] = [&pair[0], &pair[1]].map(|prefix| quote(prefix, QUOTE_BYTES_MAX));
-    Err(CommandError::other(format!(
-        "Prefix '{long}' overlaps with '{short}'. Prefixes for a single client must not overlap."
-    )))
+    for (position, prefix) in new.iter().enumerate() {
+        let overlaps = |other: &&Bytes| *other != prefix && (other.starts_with(prefix) || prefix.starts_with(other));
+        for (others, kind) in [(current, "an existing"), (&new[position..], "another provided")] {
+            if let Some(other) = others.iter().find(overlaps) {
+                let [prefix, other] = [prefix, other].map(|text| quote(text, QUOTE_BYTES_MAX));
+                return Err(CommandError::other(format!(
+                    "Prefix '{prefix}' overlaps with {kind} prefix '{other}'. Prefixes for a single client must not \
+                     overlap."
+                )));
+            }
+        }
+    }
+    new.extend_from_slice(current);
+    new.cold_sort();
+    new.dedup();
+    Ok(())
 }
 
 pub fn caching(arguments: &mut Arguments, session: &mut Session) -> CommandResult {

@@ -40,8 +40,8 @@ pub struct Background {
     pub protocol: Protocol,
     pub is_subscribed: bool,
     pub is_monitor: bool,
-    /// Set while a command runs whose reply has no place in the pipeline yet. Invalidations must follow that reply.
-    pub holds_invalidations: bool,
+    /// Set while a command runs whose reply has no place in the pipeline yet. The pushes that it causes must follow that.
+    pub holds_pushes: bool,
     /// Whether the main loop has a command that may still start requests.
     pub is_dispatching: bool,
     /// The main loop has ended.
@@ -65,7 +65,7 @@ impl Background {
             protocol: session.protocol,
             is_subscribed: false,
             is_monitor: false,
-            holds_invalidations: false,
+            holds_pushes: false,
             is_dispatching: false,
             is_finishing: false,
             is_stopping: false,
@@ -85,8 +85,10 @@ impl Background {
             self.channel.inbox.is_busy.store(false, Relaxed);
         }
         self.socket.is_input_closed |= self.pipeline.is_redirected;
-        self.deliver(cx);
-        let has_invalidations = self.channel.inbox.poll(cx.waker()) && !self.holds_invalidations;
+        if !self.holds_pushes {
+            self.deliver(cx);
+        }
+        let has_invalidations = self.channel.inbox.poll(cx.waker()) && !self.holds_pushes;
         let is_backlogged = has_invalidations && self.pipeline.is_backlogged();
         if has_invalidations && !is_backlogged {
             self.deliver_invalidations();

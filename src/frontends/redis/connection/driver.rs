@@ -143,7 +143,7 @@ impl Connection {
                 }
                 Plan::Scatter(parts) => Box::pin(self.start_parts(trace, *parts)).await,
             }
-            self.background.holds_invalidations = false;
+            self.background.holds_pushes = false;
         }
         Box::pin(self.close()).await
     }
@@ -211,7 +211,7 @@ impl Connection {
             Dispatch::Planned(plan) => return Some(plan),
             Dispatch::Exclusive(call) => {
                 self.background.until(Pipeline::is_idle).await;
-                self.background.holds_invalidations = true;
+                self.background.holds_pushes = true;
                 let plan = self.background.alongside_watching(Box::pin(self.dispatcher.run_exclusive(call))).await;
                 self.recorder().expire_clock();
                 return Some(plan);

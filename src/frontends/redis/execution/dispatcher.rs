@@ -108,7 +108,11 @@ impl Dispatcher {
 
     /// The length of the open transaction.
     pub fn queued(&self) -> Option<usize> {
-        self.transaction.as_ref().map(Transaction::queued)
+        self.transaction.as_ref().map(|transaction| transaction.calls().len())
+    }
+
+    pub fn queued_calls(&self) -> &[Call] {
+        self.transaction.as_ref().map_or(&[], Transaction::calls)
     }
 
     /// Continues a transaction that began before the node was ready.
@@ -181,6 +185,7 @@ impl Dispatcher {
                 scripts.compile_ahead(&call, &self.session.client).await;
                 let fetched = prefetch(&call, &self.session.client).await;
                 let plan = fetched.and_then(|()| {
+                    check_room(&call, &self.session.client)?;
                     let path = DataPath::of(&self.session.client);
                     let destination = path.destination(&call, &self.session.client)?;
                     Ok(destination.apply(path.plan(call, &mut self.session, &mut scripts)?, &self.session))
@@ -265,12 +270,13 @@ impl Dispatcher {
     fn plan(&mut self, call: Call) -> CommandResult<Dispatch> {
         let path = DataPath::of(&self.session.client);
         let destination = path.destination(&call, &self.session.client)?;
+        // Whether a script writes is known only once it has been fetched.
+        if must_wait(&call, &self.session.client) {
+            return Ok(Dispatch::Exclusive(call));
+        }
         check_room(&call, &self.session.client)?;
         if call.blocks() || call.command.has(Flag::Waits) {
             return Ok(Dispatch::Blocking(call));
-        }
-        if must_wait(&call, &self.session.client) {
-            return Ok(Dispatch::Exclusive(call));
         }
         let mut scripts = StagedScripts::default();
         let plan = path.plan(call, &mut self.session, &mut scripts).unwrap_or_else(Plan::from);

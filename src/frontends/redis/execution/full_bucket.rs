@@ -8,6 +8,7 @@ use kv_core::compat::bucket_full;
 use kv_core::request::{Change, Failure, Operation};
 use kv_node::NodeHandle;
 
+use super::scripts::declares_no_writes;
 use crate::commands::replication::check_replicas;
 use crate::error::{CommandError, CommandResult};
 use crate::store::Client;
@@ -39,9 +40,12 @@ fn check_when_full(call: &Call) -> CommandResult<()> {
 #[inline]
 pub fn check_room(call: &Call, client: &Client) -> CommandResult<()> {
     if writes(call) {
-        check_replicas(client)?;
-        if client.node().ring.load().buckets.any_has_importer() {
-            check_importer(call, client)?;
+        let mut refusal = check_replicas(client);
+        if refusal.is_ok() && client.node().ring.load().buckets.any_has_importer() {
+            refusal = check_importer(call, client);
+        }
+        if refusal.is_err() && !declares_no_writes(call, client) {
+            return refusal;
         }
     }
     check_call(call, client.node().is_full(&client.bucket))

@@ -44,6 +44,8 @@ pub use dispatcher::{Dispatch, Dispatcher, is_http};
 pub use full_bucket::{adds_data, check_operation};
 pub use join::Joiner;
 pub use plan::Plan;
+pub use prefetch::prefetch;
+pub use scripts::declares_no_writes;
 pub use step::{KeyStep, Split};
 pub use subscriptions::push_reply;
 pub use transaction::POISONED;

@@ -48,7 +48,10 @@ impl StagedScripts {
         if kind == Scripting::EvalSha && script.len() != DIGEST_BYTES {
             return Err(NO_SCRIPT);
         }
-        let (keys, arguments) = split_keys(&mut arguments)?;
+        let (keys, arguments) = split_keys(&mut arguments).map_err(|error| match (kind, error) {
+            (Scripting::Function, CommandError::NotAnInteger) => CommandError::other("Bad number of keys provided"),
+            (_, error) => error,
+        })?;
         let mut inputs = match kind {
             Scripting::Function => function_inputs(script, client)?,
             Scripting::EvalSha => {
@@ -146,6 +149,20 @@ impl StagedScripts {
     }
 }
 
+/// Whether the call runs a script that is known to have the flag `no-writes`.
+pub fn declares_no_writes(call: &Call, client: &Client) -> bool {
+    let functions = &client.channel.shared.functions;
+    let head = match call.command.handler {
+        Handler::Scripting(Scripting::Eval) => Some(call.words[1].clone()),
+        Handler::Scripting(Scripting::EvalSha) => client.node().redis.scripts.get(&call.words[1]),
+        Handler::Scripting(Scripting::Function) if functions.is_current(client.node()) => {
+            functions.latest().inputs(&call.words[1]).and_then(|inputs| inputs.shebang)
+        }
+        _ => None,
+    };
+    head.is_some_and(|head| lua::flags(&head).is_ok_and(|flags| flags.no_writes))
+}
+
 /// The keys and the other arguments, from `numkeys` on.
 pub fn split_keys<'a>(arguments: &mut Arguments<'a>) -> CommandResult<(&'a [Bytes], &'a [Bytes])> {
     let count =
@@ -173,6 +190,7 @@ pub fn resolve_in_script(words: &[Bytes], is_read_only: bool, server: &mut Serve
     let not_allowed = CommandError::other(NOT_IN_SCRIPTS);
     match call.command.handler {
         Handler::Stateless(_) => return Ok(call),
+        _ if call.command.has(Flag::SelectsDatabase) => return Ok(call),
         _ if let [Flag::Publishes(_)] = call.command.flags => return Ok(call),
         Handler::Key(_) | Handler::PerKey(..) | Handler::Multi(_) => {}
         _ if is_server_command(&call) => return Ok(call),

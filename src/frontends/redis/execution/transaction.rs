@@ -41,8 +41,8 @@ impl Transaction {
         Transaction { calls: Some(vec![]), bytes: 0, preview: session.clone() }
     }
 
-    pub fn queued(&self) -> usize {
-        self.calls.as_ref().map_or(0, Vec::len)
+    pub fn calls(&self) -> &[Call] {
+        self.calls.as_deref().unwrap_or_default()
     }
 
     /// Makes `EXEC` fail.

@@ -84,10 +84,10 @@ pub const GENERIC: &[Command] = &[
     Command::new("restore-asking", -4, Update(Adds), RESTORE_USAGE, Key(dump::restore)).event(Event::Restore),
     Command::new("object", -2, Read, "", Container(OBJECT)).keys(2, 2, 1),
     Command::new("wait", 3, Login, "replicas ms", Task(wait::queued))
-        .flags(&[Flag::Waits])
+        .flags(&[Flag::Waits, Flag::DescribesServer])
         .note("Counts the copies besides the first."),
     Command::new("waitaof", 4, Login, "local replicas ms", Task(wait::queued))
-        .flags(&[Flag::Waits])
+        .flags(&[Flag::Waits, Flag::DescribesServer])
         .note("Needs `storage.sync = \"always\"`."),
 ];
 

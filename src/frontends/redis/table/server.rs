@@ -33,8 +33,7 @@ const CLIENT: &[Command] = &[
     Command::new("client|kill", -3, Login, "address | filter value ...", Task(clients::kill))
         .note("Covers all nodes. Another user's connections need the admin permission."),
     Command::new("client|pause", -3, Cluster(Right::Admin), "timeout [WRITE | ALL]", Task(pause::pause))
-        .flags(&[Flag::NotInTransaction])
-        .note("Only on a single node, and not in `MULTI`. Keys still expire, and `WRITE` also delays every `EXEC`."),
+        .note("Only on a single node. Keys still expire."),
     Command::new("client|unpause", 2, Cluster(Right::Admin), "", Task(pause::unpause)),
     Command::new("client|reply", 3, Login, "ON | OFF | SKIP", Session(connection::client_reply)),
     Command::new("client|unblock", -3, Login, "id [TIMEOUT | ERROR]", Task(connection::client_unblock))

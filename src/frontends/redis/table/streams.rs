@@ -129,7 +129,7 @@ const XGROUP: &[Command] = &[
 
 const XINFO: &[Command] = &[
     subcommand("xinfo|stream", -3, Read, "key [FULL [COUNT count]]", info::stream)
-        .note("KV has no radix tree. Its two sizes are 0, because clients require them."),
+        .note("KV has no radix tree. Its two sizes are estimates of those in Redis."),
     subcommand("xinfo|groups", 3, Read, "key", info::groups),
     subcommand("xinfo|consumers", 4, Read, "key group", info::consumers),
 ];

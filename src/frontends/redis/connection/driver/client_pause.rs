@@ -6,10 +6,12 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::task::Poll;
 
 use bytes::Bytes;
+use kv_core::collection::Kind;
 
 use super::Connection;
-use crate::store::acl::Renames;
-use crate::table::Access;
+use crate::execution::{Dispatcher, declares_no_writes, prefetch};
+use crate::store::Client;
+use crate::table::{Access, Call, Control, Handler};
 
 impl Connection {
     /// This precedes the check for a pause, so that either the command sees a new pause or the pause waits for it.
@@ -27,9 +29,12 @@ impl Connection {
     pub(super) async fn await_end_of_pause(&mut self, words: &[Bytes]) -> bool {
         let channel = self.background.channel.clone();
         let pause = &channel.shared.pause;
-        let is_write = is_paused_as_write(words, self.dispatcher.session.renames());
+        let is_write = self.background.alongside(is_paused_as_write(words, &self.dispatcher)).await;
         while self.dispatcher.session.is_trusted() && pause.delays(is_write).is_some() {
             self.background.is_dispatching = false;
+            // This only counts the client as blocked.
+            let mut waiter = channel.node.redis.waiters.register(std::iter::empty(), Kind::List, None);
+            waiter.on_empty();
             let mut wait = pin!(pause.wait(is_write));
             let has_ended = poll_fn(|cx| {
                 self.background.socket.watch_input(cx);
@@ -50,24 +55,26 @@ impl Connection {
 }
 
 /// Whether `CLIENT PAUSE WRITE` delays the command.
-fn is_paused_as_write(words: &[Bytes], renames: &Renames) -> bool {
-    const OTHERS: [&str; 6] =
-        ["publish", "spublish", "function|load", "function|delete", "function|flush", "function|restore"];
-    let Ok(call) = renames.resolve(words.to_vec()) else { return false };
-    matches!(call.command.access, Access::Write | Access::Update) || OTHERS.contains(&call.command.name)
+async fn is_paused_as_write(words: &[Bytes], dispatcher: &Dispatcher) -> bool {
+    let session = &dispatcher.session;
+    let Ok(call) = session.renames().resolve(words.to_vec()) else { return false };
+    let is_exec = matches!(call.command.handler, Handler::Control(Control::Exec));
+    for call in if is_exec { dispatcher.queued_calls() } else { std::slice::from_ref(&call) } {
+        // A script that cannot be fetched counts as a write.
+        if session.is_trusted() && call.command.handler.runs_script() {
+            _ = prefetch(call, &session.client).await;
+        }
+        if may_write(call, &session.client) {
+            return true;
+        }
+    }
+    false
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::arguments::split;
-
-    #[test]
-    fn a_renamed_write_is_paused() {
-        let mut renames = Renames::default();
-        renames.add("incr", "bump").unwrap();
-        renames.add("get", "incr").unwrap();
-        assert!(is_paused_as_write(&split("bump n"), &renames));
-        assert!(!is_paused_as_write(&split("incr n"), &renames));
-    }
+fn may_write(call: &Call, client: &Client) -> bool {
+    /// They write no key, but Redis delays them.
+    const OTHERS: [&str; 7] =
+        ["pfcount", "publish", "spublish", "function|load", "function|delete", "function|flush", "function|restore"];
+    let is_write = matches!(call.command.access, Access::Write | Access::Update);
+    is_write && !declares_no_writes(call, client) || OTHERS.contains(&call.command.name)
 }

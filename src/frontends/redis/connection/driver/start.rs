@@ -94,7 +94,7 @@ impl Connection {
             self.background.until(Pipeline::is_idle).await;
         }
         // An invalidation must not overtake the value that one shard has returned already.
-        self.background.holds_invalidations |= matches!(task.scope, Scope::AllKeys);
+        self.background.holds_pushes |= matches!(task.scope, Scope::AllKeys);
         let inbox = self.background.channel.inbox.clone();
         let run = poll_fn(move |cx| match task.reply.poll_unpin(cx) {
             Poll::Pending if is_read && inbox.is_abandoned() => Poll::Ready(failure_reply(abandoned())),

@@ -7,6 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, pending, ready};
 use kv_core::access::{Need, Right};
+use kv_core::database::database_number;
 use kv_core::{allowance, containment, msgpack};
 use kv_lua::{self as lua, Budget, Invocation, ReplyUse};
 use kv_node::runtime::workers::Workers;
@@ -300,6 +301,13 @@ fn call_from_script(
     }
     if is_server_command(&call) {
         return server.reply(call);
+    }
+    if call.command.has(Flag::SelectsDatabase) {
+        let number = u32::try_from(call.arguments().integer()?).unwrap_or(u32::MAX);
+        if database_number(&database.settings.bucket) != Some(number) {
+            return Err(CommandError::other("a script cannot select another database; use SELECT before the script"));
+        }
+        return Ok(Reply::OK);
     }
     if database.grants.is_some() {
         let setting = database.transaction.setting(&database.settings.limits);

@@ -23,7 +23,10 @@ impl Message {
     pub fn parse(option: &str, arguments: &mut Arguments, now_ms: u64) -> CommandResult<Message> {
         let mut next = |what| {
             let word = Some(arguments.bytes()?.clone()).filter(|word| !word.is_empty());
-            word.ok_or_else(|| syntax_error(&format!("{option} requires a non-empty {what} ID")))
+            word.ok_or_else(|| match arguments.command() {
+                "xadd" => syntax_error(&format!("{option} requires a non-empty {what} ID")),
+                _ => CommandError::other(format!("{what} ID must be non-empty")),
+            })
         };
         let producer = next("producer")?;
         Ok(Message { producer, id: if option == "IDMP" { next("idempotent")? } else { Bytes::new() }, now_ms })

@@ -8,6 +8,7 @@ use kv_core::collection::{Collection, End};
 use kv_resp::Reply;
 
 use super::progress::Progress;
+use super::removal::trim_step;
 use super::{Family, entries_reply, entry_reply, find_group, ids, or_unlimited, visible_consumers};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
@@ -86,11 +87,12 @@ pub fn stream(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
         let header = stream.stream_header();
         let Idempotency { settings, messages } = stream.idempotency(now_ms)?;
         let producers: HashSet<_> = messages.iter().map(|message| &message.producer).collect();
+        // KV has no radix tree. Each key of the one in Redis holds what approximate trimming removes at once.
+        let steps = stream.len().div_ceil(trim_step(stream));
         let mut fields = vec![
             ("length", Reply::count(stream.len())),
-            // KV has no radix tree, but clients expect these fields.
-            ("radix-tree-keys", Reply::Integer(0)),
-            ("radix-tree-nodes", Reply::Integer(0)),
+            ("radix-tree-keys", Reply::count(steps)),
+            ("radix-tree-nodes", Reply::count(steps + 1)),
             ("last-generated-id", ids::reply(header.last_id)),
             ("max-deleted-entry-id", ids::reply(header.max_deleted_id)),
             ("entries-added", number(header.entries_added)),

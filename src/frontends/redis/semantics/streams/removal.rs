@@ -23,7 +23,7 @@ const STILL_NEEDED: i64 = 2;
 /// The work units of a search among a group's pending entries.
 const SEARCH_COST: usize = 64;
 
-/// Approximate trimming removes multiples of this many entries, so most additions change only one end of the tree.
+/// Approximate trimming proceeds in steps of this many entries, so most additions change only one end of the tree.
 const TRIM_STEP: usize = 100;
 /// Large entries are removed in smaller steps, so that a capped stream stays near its cap.
 const TRIM_STEP_BYTES_MAX: usize = 6 << 10;
@@ -109,8 +109,11 @@ impl Trim {
         };
         if self.is_approximate {
             count = count.min(self.limit.map_or(TRIM_LIMIT_DEFAULT, or_unlimited));
-            let step = (TRIM_STEP_BYTES_MAX * stream.len() / stream.bytes().max(1)).clamp(1, TRIM_STEP);
-            count -= if count < stream.len() { count % step } else { 0 };
+            if count < stream.len() {
+                // Like the nodes of Redis, the steps begin at the first entry that was ever added.
+                let removed = stream.stream_header().entries_added.saturating_sub(stream.len() as u64);
+                count = count.saturating_sub(((removed + count as u64) % trim_step(stream) as u64) as usize);
+            }
         }
         match (self.references.filter(|_| count > 0), self.threshold) {
             (Some(References::Respect), Some(Threshold::MinId(id))) => {
@@ -125,6 +128,10 @@ impl Trim {
         stream.remove_elements(0..count)?;
         Ok(count)
     }
+}
+
+pub(super) fn trim_step(stream: &Collection) -> usize {
+    (TRIM_STEP_BYTES_MAX * stream.len() / stream.bytes().max(1)).clamp(1, TRIM_STEP)
 }
 
 /// Removes up to `count` entries, no later than `last`, that every group has read and acknowledged.
