@@ -60,7 +60,7 @@ impl Takes {
 }
 
 /// `SHA` stands for the digest of `return 1`, which is loaded first.
-const RESP: [(Takes, &str); 30] = [
+const RESP: [(Takes, &str); 31] = [
     (
         LOGIN,
         r#"SCRIPT LOAD "return 1"; SCRIPT EXISTS SHA; EVAL "return 1" 0; PING; ECHO a; HELLO; ACL WHOAMI; SELECT 0; CLIENT ID; COMMAND COUNT;
@@ -121,6 +121,7 @@ const RESP: [(Takes, &str); 30] = [
     (READ, "SUBSCRIBE c; PSUBSCRIBE c*; SSUBSCRIBE c"),
     (LOGIN, "UNSUBSCRIBE; PUNSUBSCRIBE; SUNSUBSCRIBE; PUBSUB CHANNELS"),
     (WATCH, "INFO memory; INFO stats; INFO clients; INFO kv; CONFIG GET *; INFO commandstats; SLOWLOG GET"),
+    (WATCH, "INFO latencystats; LATENCY HISTOGRAM"),
     (ADMIN, "SCRIPT FLUSH; CONFIG SET notify-keyspace-events Ex; CONFIG RESETSTAT; SLOWLOG RESET; SHUTDOWN"),
     (
         ADMIN,

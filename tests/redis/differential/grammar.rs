@@ -121,6 +121,7 @@ pub const EXEMPT: &[(&str, &str)] = &[
     ("REPLICAOF", "tested in standalone/operations.rs"),
     ("SLAVEOF", "tested in standalone/operations.rs"),
     ("SLOWLOG", "compared in monitoring.rs"),
+    ("LATENCY", "tested in standalone/monitoring.rs"),
     ("FUNCTION", "compared in functions.rs"),
     ("FCALL", "compared in functions.rs"),
     ("FCALL_RO", "compared in functions.rs"),

@@ -1,8 +1,7 @@
 //! `LATENCY HISTOGRAM` and `INFO latencystats`, which describe the same durations as `INFO commandstats`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
-use std::sync::atomic::Ordering::Relaxed;
 
 use kv_resp::Reply;
 
@@ -22,13 +21,13 @@ pub const PARAMETERS: &[Parameter] = &[
 ];
 
 pub fn histogram(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    let names = arguments.rest().to_vec();
+    let names = BTreeSet::from_iter(arguments.rest().iter().map(|name| name.to_ascii_lowercase()));
     let client = session.client.clone();
     Ok(Task::new(Scope::AfterKeys, async move {
         let is_wanted = |command: &&CommandCounters| {
             let container = command.name.split('|').next().unwrap_or_default();
-            let is_named = |own: &str| names.iter().any(|name| name.eq_ignore_ascii_case(own.as_bytes()));
-            command.calls.load(Relaxed) > 0 && (names.is_empty() || is_named(command.name) || is_named(container))
+            let is_named = |own: &str| names.contains(own.as_bytes());
+            names.is_empty() || is_named(command.name) || is_named(container)
         };
         let commands = client.channel.shared.statistics.commands.iter().filter(is_wanted);
         Ok(Reply::map(commands.filter_map(|command| Some((command.name, describe(command)?)))))

@@ -123,8 +123,7 @@ const COMMANDLOG: &[Command] = &[
 ];
 
 const LATENCY: &[Command] =
-    &[Command::new("latency|histogram", -2, Cluster(Right::Watch), "[command ...]", Task(latency::histogram))
-        .flags(&[Flag::DescribesServer])];
+    &[Command::new("latency|histogram", -2, Cluster(Right::Watch), "[command ...]", Task(latency::histogram))];
 
 const MODULE: &[Command] = &[Command::new("module|list", 2, Login, "", Stateless(|_, _| Ok(server::modules())))
     .note("Names the built-in JSON, Bloom and search. KV loads no modules.")];

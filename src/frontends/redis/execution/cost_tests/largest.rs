@@ -99,7 +99,7 @@ const SCRIPTS_BY_NAME: &str = "evalsha evalsha_ro fcall fcall_ro";
 const ON_THE_NODE: &str = "acl|setuser acl|deluser acl|dryrun \
     watch subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe pubsub|numsub \
     pubsub|shardnumsub script|exists client|list client|kill client|tracking client|capa info command|info \
-    command|docs command|getkeys config|get config|set";
+    command|docs command|getkeys config|get config|set latency|histogram";
 
 fn cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap()
