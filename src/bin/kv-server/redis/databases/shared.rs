@@ -10,7 +10,7 @@ use super::{
     CHANGING, Directory, EVENTS, LIMIT, Options, POLL, Result, apply_if_changed, await_lease, bucket_of, is_shared, set,
 };
 
-/// Starts the directory's record of a directive, to tell it from that of release 0.1.6, whose databases had separate limits.
+/// Starts the directory's record of a directive, to tell it from that of release 0.1.6 with its separate limits.
 const FOR_ALL: &str = "all";
 
 pub async fn configure(options: &Options, directory: &Directory, node: &NodeHandle, client: &Builder) -> Result<()> {
