@@ -56,6 +56,8 @@ const OTHER_COMMANDS: &[&str] = &[
     "COMMAND GETKEYS FCALL f 2 a b c",
     "EVAL \"return {KEYS[1], type(redis.register_function)}\" 1 k",
     "FLUSHALL; SCRIPT FLUSH; FCALL f 0",
+    "FUNCTION LOAD \"#!lua name=once\nredis.register_function('once', function() return 1 end)\"",
+    "MULTI; FCALL once 1 k; FUNCTION DELETE once; SET k 1; FUNCTION LIST LIBRARYNAME once; EXEC",
     "FUNCTION DELETE other",
     "FUNCTION DELETE lib; FCALL f 0",
     "FUNCTION FLUSH odd",
@@ -93,7 +95,7 @@ async fn functions_match_redis() {
     kv.expect(&define("swap", "redis.call('rename', keys[1], keys[2]) return redis.call('get', 'b')"), "swap").await;
     kv.expect("SET a 1; FCALL swap 2 a b", "1").await;
     kv.expect("SELECT 0; FCALL swap 2 a b", "-ERR a script may have at most one key").await;
-    kv.expect("MULTI; FUNCTION FLUSH; EXEC", "-EXECABORT").await;
+    kv.expect("MULTI; FUNCTION FLUSH; FCALL swap 0; EXEC", "-EXECABORT").await;
     for top_level in ["while true do end", "redis.call('ping')", "redis.register_function('a b', function() end)"] {
         kv.expect(&load("bad", &format!("redis.register_function('g', function() end) {top_level}")), "-ERR").await;
     }

@@ -84,10 +84,10 @@ async fn writes_need_the_configured_replicas() {
 #[tokio::test]
 async fn no_write_takes_effect_during_a_pause() {
     let mut server = Server::new();
-    let mut admin = server.start("--databases 1").await;
+    let mut admin = server.start("--databases 1 --rename-command incr bump").await;
     let mut writer = Redis::connect(&server.address).await;
     let writing =
-        tokio::spawn(async move { while writer.last_reply("INCR n; INCR n; INCR n; EXISTS stop").await == "0" {} });
+        tokio::spawn(async move { while writer.last_reply("BUMP n; BUMP n; BUMP n; EXISTS stop").await == "0" {} });
     let mut last = "nil".to_owned();
     for _ in 0..20 {
         until_true("the writer has advanced", async || admin.last_reply("GET n").await != last).await;

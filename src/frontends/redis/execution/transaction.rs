@@ -19,7 +19,7 @@ use crate::arguments::{memory, weight};
 use crate::error::{CommandError, CommandResult, aborted};
 use crate::pacer::Pacer;
 use crate::session::Session;
-use crate::table::{Access, Call, Flag, Handler};
+use crate::table::{Access, Call, Flag, Handler, Scripting};
 
 /// What a queued command occupies besides its arguments, including its place in the schedule.
 const CALL_OVERHEAD_BYTES: usize = 128;
@@ -32,13 +32,14 @@ pub struct Transaction {
     /// `None` once a command has been rejected.
     calls: Option<Vec<Call>>,
     bytes: usize,
+    changes_functions: bool,
     /// Follows the queued `SELECT`s, so that commands are authorized for the database that they will use.
     pub preview: Session,
 }
 
 impl Transaction {
     pub fn new(session: &Session) -> Transaction {
-        Transaction { calls: Some(vec![]), bytes: 0, preview: session.clone() }
+        Transaction { calls: Some(vec![]), bytes: 0, changes_functions: false, preview: session.clone() }
     }
 
     pub fn calls(&self) -> &[Call] {
@@ -57,6 +58,10 @@ impl Transaction {
         if call.command.has(Flag::NotInTransaction) {
             return Err(CommandError::other(NOT_IN_TRANSACTIONS));
         }
+        if self.changes_functions && matches!(call.command.handler, Handler::Scripting(Scripting::Function)) {
+            return Err(CommandError::other("FCALL cannot follow a change of the functions in the same transaction"));
+        }
+        self.changes_functions |= call.command.has(Flag::ChangesFunctions);
         let checked = match call.command.handler {
             Handler::Task(function) => function(&mut call.arguments(), &self.preview).map(drop),
             Handler::Session(select) if call.command.has(Flag::SelectsDatabase) => {

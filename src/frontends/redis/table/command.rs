@@ -75,6 +75,8 @@ pub enum Flag {
     Sorts,
     /// `EXEC` plans all commands before it runs any, so the later ones would not see the effect of this one.
     NotInTransaction,
+    /// For the same reason, no `FCALL` may follow it in a transaction.
+    ChangesFunctions,
     /// Waits for replicas, except in a transaction.
     Waits,
     /// An update that promises no exclusivity, so it needs no majority in a bucket with `collections = merge`.

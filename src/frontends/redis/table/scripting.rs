@@ -51,11 +51,11 @@ pub const SCRIPTING: &[Command] = &[
 
 const FUNCTION: &[Command] = &[
     Command::new("function|load", -3, Cluster(Right::Admin), "[REPLACE] code", Task(functions::load))
-        .flags(&[Flag::NotInTransaction]),
+        .flags(&[Flag::ChangesFunctions]),
     Command::new("function|delete", 3, Cluster(Right::Admin), "library", Task(functions::delete))
-        .flags(&[Flag::NotInTransaction]),
+        .flags(&[Flag::ChangesFunctions]),
     Command::new("function|flush", -2, Cluster(Right::Admin), "[ASYNC | SYNC]", Task(functions::flush))
-        .flags(&[Flag::NotInTransaction]),
+        .flags(&[Flag::ChangesFunctions]),
     Command::new("function|list", -2, Login, "[LIBRARYNAME pattern] [WITHCODE]", Task(functions::list)),
     Command::new("function|dump", 2, Login, "", Task(functions::dump)),
     Command::new(
@@ -65,7 +65,7 @@ const FUNCTION: &[Command] = &[
         "payload [APPEND | REPLACE | FLUSH]",
         Task(functions::restore),
     )
-    .flags(&[Flag::NotInTransaction]),
+    .flags(&[Flag::ChangesFunctions]),
     Command::new("function|stats", 2, Login, "", Task(functions::stats))
         .note("Replies as if between two calls: no function is running."),
     Command::new("function|kill", 2, Login, "", Handler::Scripting(Scripting::Kill))

@@ -11,7 +11,7 @@ use kv_core::collection::Kind;
 use super::Connection;
 use crate::execution::{Dispatcher, declares_no_writes, prefetch};
 use crate::store::Client;
-use crate::table::{Access, Call, Control, Handler};
+use crate::table::{Access, Call, Control, Flag, Handler};
 
 impl Connection {
     /// This precedes the check for a pause, so that either the command sees a new pause or the pause waits for it.
@@ -72,9 +72,12 @@ async fn is_paused_as_write(words: &[Bytes], dispatcher: &Dispatcher) -> bool {
 }
 
 fn may_write(call: &Call, client: &Client) -> bool {
-    /// They write no key, but Redis delays them.
-    const OTHERS: [&str; 7] =
-        ["pfcount", "publish", "spublish", "function|load", "function|delete", "function|flush", "function|restore"];
-    let is_write = matches!(call.command.access, Access::Write | Access::Update);
-    is_write && !declares_no_writes(call, client) || OTHERS.contains(&call.command.name)
+    match call.command.access {
+        Access::Write | Access::Update => !declares_no_writes(call, client),
+        // Redis delays `PFCOUNT` because it stores the count.
+        _ => {
+            matches!(call.command.flags, [Flag::Publishes(_) | Flag::ChangesFunctions])
+                || call.command.name == "pfcount"
+        }
+    }
 }
