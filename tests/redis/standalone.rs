@@ -127,7 +127,11 @@ async fn info(redis: &mut Redis) -> BTreeMap<String, String> {
 
 /// Starts three nodes, and returns them with their options.
 async fn grow(options: &str) -> ([Server; 3], [String; 3]) {
-    let mut servers = [Server::new(), Server::new(), Server::new()];
+    grow_from(Server::new(), options).await
+}
+
+async fn grow_from(first: Server, options: &str) -> ([Server; 3], [String; 3]) {
+    let mut servers = [first, Server::new(), Server::new()];
     let native = free_addresses(3).unwrap();
     let joining =
         [0, 1, 2].map(|index| format!("{options} --kv-listen {} --kv-join {}", native[index], native.join(" ")));

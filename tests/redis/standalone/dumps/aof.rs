@@ -3,6 +3,7 @@
 use super::*;
 
 const AOF: &str = "--databases 3 --appendonly yes";
+const SMALL_MESSAGES: &str = "--kv-set limits.message_bytes_max 16777216";
 
 fn commands(text: &str) -> Vec<u8> {
     text.split("; ").flat_map(encode).collect()
@@ -60,12 +61,21 @@ async fn a_command_may_exceed_the_limits_of_a_transaction() {
     let rest = "LREM list 0 absent; COPY list copy; SORT list BY nosort STORE sorted; RENAME copy renamed; \
                 COPY list other DB 2; MOVE list 1; SWAPDB 1 2";
     fs::write(server.path("appendonly.aof"), commands(&format!("{push}; {rest}"))).unwrap();
-    let options = format!("{AOF} --kv-set limits.message_bytes_max 16777216");
+    let options = format!("{AOF} {SMALL_MESSAGES}");
     server.start(&options).await.expect("COPY sorted again", "-ERR").await;
     let mut redis = server.start(&options).await;
     for key in ["0; LLEN renamed", "0; LLEN sorted", "1; LLEN other", "2; LLEN list"] {
         redis.expect(&format!("SELECT {key}"), "600").await;
     }
+}
+
+#[tokio::test]
+async fn a_cluster_grows_at_once_after_a_command_that_fits_in_no_message() {
+    let server = Server::new();
+    let push = format!("RPUSH list{}", format!(" {}", "x".repeat(10_000)).repeat(1800));
+    fs::write(server.path("appendonly.aof"), commands(&format!("{push}; MOVE list 1"))).unwrap();
+    let ([_first, second, _third], _) = grow_from(server, &format!("{AOF} {SMALL_MESSAGES}")).await;
+    Redis::connect(&second.address).await.expect("SELECT 1; LLEN list", "1800").await;
 }
 
 #[tokio::test]

@@ -27,7 +27,8 @@ pub fn can_replay(words: &[Bytes]) -> bool {
 
 /// Returns the reply of each command. The database must be transactional, and have one shard.
 pub async fn replay(node: &NodeHandle, database: u32, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>, Failure> {
-    let slot = Transactions::of(node)?.group(&bucket_of(node, database), Shard::ONLY)?.slot();
+    let group = Transactions::of(node)?.group(&bucket_of(node, database), Shard::ONLY)?;
+    let slot = group.slot();
     let mut steps = BytesMut::new();
     let mut starts = vec![];
     for words in commands {
@@ -43,7 +44,7 @@ pub async fn replay(node: &NodeHandle, database: u32, commands: &[Vec<Bytes>]) -
     while let Some(start) = starts.get(replies.len()) {
         let request = LeaderRequest::new(Language::Redis, Bytes::new(), steps.slice(start..));
         let submission = Submission { request, kind: Kind::Write, options, deadline, interrupt: None };
-        let answer = slot.submit(submission).await?;
+        let answer = group.keep_replicable(slot.submit(submission)).await?;
         if answer.resend.is_some() {
             return Err(Failure::Invalid("a script calls a command that needs a client".into()));
         }
