@@ -40,7 +40,7 @@ pub struct Background {
     pub protocol: Protocol,
     pub is_subscribed: bool,
     pub is_monitor: bool,
-    /// Set while a command runs whose reply has no place in the pipeline yet. The pushes that it causes must follow that.
+    /// Set while a command runs whose reply has no place in the pipeline yet. Pushed messages must follow that reply.
     pub holds_pushes: bool,
     /// Whether the main loop has a command that may still start requests.
     pub is_dispatching: bool,
