@@ -277,6 +277,9 @@ pub enum Mutant {
     /// Likewise in the coordination service.
     #[cfg(feature = "mutants")]
     IgnoreDivergedMetadata,
+    /// A load leaves the log complete, so a new replica replays that instead of getting the keys.
+    #[cfg(feature = "mutants")]
+    KeepLogAfterLoad,
     /// A node follows a recovered ring that lacks the shards which it knows.
     #[cfg(feature = "mutants")]
     ForgetNewerShards,

@@ -84,18 +84,25 @@ impl Batch {
     }
 
     fn check(&self) -> Result<(), StorageError> {
-        for (_, key, value) in &self.changes {
-            if key.is_empty() || key.len() > KEY_BYTES_MAX {
-                return Err(StorageError::OutOfBounds { what: "key", bytes: key.len(), bytes_max: KEY_BYTES_MAX });
-            }
-            let bytes = value.as_ref().map_or(0, Bytes::len);
-            if bytes > VALUE_BYTES_MAX {
-                return Err(StorageError::OutOfBounds { what: "value", bytes, bytes_max: VALUE_BYTES_MAX });
-            }
+        self.changes
+            .iter()
+            .try_for_each(|(_, key, value)| Batch::check_sizes(key, value.as_ref().map_or(0, Bytes::len)))
+    }
+
+    fn check_sizes(key: &[u8], value_bytes: usize) -> Result<(), StorageError> {
+        if key.is_empty() || key.len() > KEY_BYTES_MAX {
+            return Err(StorageError::OutOfBounds { what: "key", bytes: key.len(), bytes_max: KEY_BYTES_MAX });
+        }
+        if value_bytes > VALUE_BYTES_MAX {
+            return Err(StorageError::OutOfBounds { what: "value", bytes: value_bytes, bytes_max: VALUE_BYTES_MAX });
         }
         Ok(())
     }
 }
+
+/// The input of [`Engine::ingest`]: keys and values, in strictly ascending order of the keys.
+#[doc(hidden)]
+pub type SortedEntries<'a> = &'a mut dyn Iterator<Item = (Bytes, Bytes)>;
 
 /// The result of [`Ranges::scan_page`].
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -242,6 +249,16 @@ pub trait Engine: Ranges + 'static {
     #[doc(hidden)]
     fn apply_from_reserve(&self, batch: Batch) -> Result<(), StorageError> {
         self.apply(batch)
+    }
+
+    /// Adds many entries much faster than batches would. Their keys must start with `prefix`, under which no key has
+    /// ever been written. It is not atomic, and delays other writes while it ends.
+    #[doc(hidden)]
+    fn ingest(&self, space: Space, _prefix: &[u8], entries: SortedEntries) -> Result<(), StorageError> {
+        for (key, value) in entries {
+            self.apply(Batch { changes: vec![(space, key, Some(value))] })?;
+        }
+        Ok(())
     }
 
     /// Makes all applied batches durable. An error poisons the engine: it is read-only until it is reopened.

@@ -33,6 +33,11 @@
 //! client's node combines them for a `listing` and for `reports`, and gives all the same [`indexes`]. No transaction
 //! spans two. `resharding` raises their number while the bucket serves.
 //!
+//! # Bulk data
+//!
+//! A restore or an import sends `pages` of keys through the log. The first [`load`] of a node writes the state past the
+//! log, and a save reads a [`view`] of it.
+//!
 //! # Redis databases
 //!
 //! The `databases` can share a `quota` too, and can be without a group until their first write. `MOVE` and
@@ -54,9 +59,11 @@ mod leader;
 mod leadership;
 mod lifecycle;
 mod listing;
+pub mod load;
 mod membership;
 mod message;
 mod outage;
+mod pages;
 mod quota;
 mod raft;
 mod read_only;
@@ -72,6 +79,7 @@ mod succession;
 mod supervisor;
 pub mod transfers;
 mod usage;
+pub mod view;
 
 pub use group::Group;
 pub use service::Transactions;

@@ -17,7 +17,7 @@ use crate::history::{HistoryRequest, HistoryResponse};
 use crate::index::{IndexChange, IndexDefinition, IndexReport};
 use crate::report::{BackupAnswer, SnapshotRoots};
 use crate::resharding::{ReshardPlan, ReshardReport, ReshardRequest};
-use crate::restore::{RestorePage, Restored};
+use crate::restore::{EncodedKey, ImportPage, RestorePage, Restored};
 use crate::workload::{WorkloadReport, WorkloadReports};
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -65,6 +65,8 @@ pub enum ClientRequest {
     DropBucket { bucket: String, only_checks: bool },
     /// Answered by `Clock`. Since version 10.
     Clock,
+    /// Answered by `Restored`. Safe to retry. Since version 10.
+    Import(ImportPage),
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -144,6 +146,7 @@ impl ClientRequest {
             ClientRequest::Reshard(request) => request.bucket.len(),
             ClientRequest::AcceptLoss(losses) => size_of_val(&losses.shards[..]),
             ClientRequest::Restore(page) => crate::peer::weight_of(&page.objects),
+            ClientRequest::Import(page) => page.keys.iter().map(EncodedKey::weight).sum(),
         }
     }
 

@@ -1,10 +1,12 @@
 //! A simulated machine: a drive, and a node that runs on it as `kv-server` does.
 
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use kv::api::server::Server;
 use kv::config::{Config, Settings};
 use kv::coordination::nookeeper::Nookeeper;
@@ -18,11 +20,12 @@ use kv::storage::{Ranges, Space};
 use kv_checkers::history::What;
 use kv_checkers::history::transactions::CLOCK_DRIFT_MAX;
 use kv_core::mutant;
+use kv_node::NodeHandle;
 use kv_test_support::lock::lock;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::runtime::UnhandledPanic;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::LocalSet;
 
 use crate::collection_workload::pages;
@@ -59,6 +62,8 @@ pub struct Machine {
     is_paused: watch::Sender<bool>,
 }
 
+type Job = Box<dyn FnOnce(NodeHandle) -> LocalBoxFuture<'static, ()> + Send>;
+
 /// The externally visible state of the machine's process.
 #[derive(Default)]
 struct Life {
@@ -69,6 +74,7 @@ struct Life {
     ending: Option<(Ending, SharedHome)>,
     /// Stops the serving node gracefully. The message is the downtime before the next start.
     restart: Option<oneshot::Sender<Duration>>,
+    jobs: Option<mpsc::UnboundedSender<Job>>,
     /// The downtime and the data directory, once a graceful stop has completed.
     shutdown: Option<(Duration, SharedHome)>,
     is_restarting: bool,
@@ -324,6 +330,20 @@ impl Machine {
         life.nookeeper.clone().or_else(|| life.stopping_nookeeper.clone())
     }
 
+    /// Runs code in the node's process, as `kv-server redis` does.
+    pub async fn run_job<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(NodeHandle) -> LocalBoxFuture<'static, T> + Send + 'static,
+    ) -> Result<T, String> {
+        let (done, result) = oneshot::channel();
+        if let Some(jobs) = &lock(&self.life).jobs {
+            _ = jobs.send(Box::new(|node| Box::pin(async { _ = done.send(job(node).await) })));
+        } else {
+            drop(done);
+        }
+        result.await.map_err(|_| format!("{} does not serve", self.name))
+    }
+
     /// The first unexpected failure on this machine.
     pub fn trouble(&self) -> Option<String> {
         lock(&self.life).trouble.clone()
@@ -387,7 +407,14 @@ impl Machine {
         let (restart, requested) = oneshot::channel();
         let trouble = self.trouble();
         let nookeeper = server.node.nookeeper().cloned();
-        *lock(&self.life) = Life { nookeeper, restart: Some(restart), trouble, ..Life::default() };
+        let (jobs, mut queued) = mpsc::unbounded_channel::<Job>();
+        *lock(&self.life) = Life { nookeeper, restart: Some(restart), jobs: Some(jobs), trouble, ..Life::default() };
+        let run_jobs = async {
+            while let Some(job) = queued.recv().await {
+                job(server.node.clone()).await;
+            }
+            std::future::pending::<Infallible>().await
+        };
         let rebuild = async { server.node.prepare_rebuild(&home, server.node.damaged().await).await };
         tokio::select! {
             biased;
@@ -404,6 +431,7 @@ impl Machine {
                 self.stop_server(server).await;
                 lock(&self.life).shutdown = Some((downtime, home));
             }
+            never = run_jobs => match never {},
         }
     }
 

@@ -81,8 +81,13 @@ const INDEXES: &[Mutant] =
 
 const SHARED_PAGES: &[Mutant] = &[Mutant::KeepChangesOfFailedStep, Mutant::SkipDirectWrite];
 
-const UNDO: &[Mutant] =
-    &[Mutant::LatestByClock, Mutant::AcceptRepeatedTime, Mutant::SplitFlushAll, Mutant::RewindBlindly];
+const UNDO: &[Mutant] = &[
+    Mutant::LatestByClock,
+    Mutant::AcceptRepeatedTime,
+    Mutant::SplitFlushAll,
+    Mutant::RewindBlindly,
+    Mutant::KeepLogAfterLoad,
+];
 const ARCHIVE: &[Mutant] = &[Mutant::HideArchiveGap, Mutant::ArchiveUncommittedBatch];
 
 const RESHARDING: &[Mutant] =
@@ -229,6 +234,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::AcceptRepeatedTime, &[0]),
     (Mutant::SplitFlushAll, &[0]),
     (Mutant::RewindBlindly, &[0]),
+    (Mutant::KeepLogAfterLoad, &[0]),
     (Mutant::SkipReshardTail, &[1]),
     (Mutant::RetryInChild, &[11]),
     (Mutant::SwapWithoutCheck, &[0]),

@@ -274,6 +274,12 @@ impl Collection {
         self.trees.iter().any(Tree::is_paged)
     }
 
+    /// Whether it has only elements, and all in its root. Another key can then take it as it is.
+    pub fn is_plain_root(&self) -> bool {
+        !(self.is_paged() || self.is_extended() || self.is_mergeable() || self.is_empty())
+            && self.reservations.is_empty()
+    }
+
     /// Returns whether the collection has changed since the last call.
     pub fn take_modified(&mut self) -> bool {
         std::mem::take(&mut self.is_modified)

@@ -79,6 +79,13 @@ impl<W: Write> Encoder<W> {
         self
     }
 
+    /// Describes the file, not its data.
+    pub fn field(&mut self, name: &[u8], value: &[u8]) -> Result<()> {
+        self.raw(&[opcodes::AUXILIARY])?;
+        self.text(name)?;
+        self.text(value)
+    }
+
     pub fn library(&mut self, code: &[u8]) -> Result<()> {
         self.require(Version::REDIS_7, "functions")?;
         self.raw(&[opcodes::LIBRARY])?;

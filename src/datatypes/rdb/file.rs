@@ -1,6 +1,6 @@
 //! A whole file: the header, the keys and other records, and the checksum.
 
-use std::io::{BufRead, Write};
+use std::io::{self, BufRead, Read, Seek, Write};
 
 use bytes::Bytes;
 use kv_core::containment::contain;
@@ -19,6 +19,7 @@ const LZ4_HEADER: [u8; 7] = *b"VCS\x01\x01\0\x01";
 const ZSTD_HEADER: [u8; 7] = *b"VCS\x01\x02\0\x01";
 const ZSTD_ADVICE: &str = "it is compressed with zstd, which KV cannot read; replace it with the output of \
                            `tail -c +8 FILE | zstd -d`, or save it again with `rdbcompression yes`";
+pub const BLANK_HEADER: [u8; 9] = [0; _];
 const STRING_BYTES_MAX: usize = 128 << 20;
 /// A diskless transfer ends with this many hex digits, which `redis-cli --rdb -` passes on.
 const TRANSFER_MARK_BYTES: usize = 40;
@@ -101,6 +102,12 @@ impl<'a> Reader<'a> {
     /// The number of bytes read, after decompression.
     pub fn offset(&self) -> u64 {
         self.input.offset()
+    }
+
+    /// The name and the value, if a new reader's file starts with a field that describes it.
+    pub fn first_field(mut self) -> Option<(Bytes, Bytes)> {
+        self.input.byte().ok().filter(|code| *code == AUXILIARY)?;
+        Some((self.input.string().ok()?, self.input.string().ok()?))
     }
 
     pub fn warnings(&self) -> impl Iterator<Item = &'static str> {
@@ -198,10 +205,10 @@ impl Version {
     /// The newest version that [`Encoder::for_server`](crate::Encoder::for_server) may use for the server that has
     /// written this file. `None` if the file does not tell.
     pub fn of_writer(source: impl BufRead) -> Option<Version> {
-        let Reader { mut input, version, .. } = Reader::new(source, 0).ok()?;
+        let reader = Reader::new(source, 0).ok()?;
+        let version = reader.version;
         // The first field of a server's file is its release. KV writes none, and often an older version than it may.
-        let has_release = input.byte().ok()? == AUXILIARY && input.string().ok()?.ends_with(b"-ver");
-        let release = if has_release { input.string().ok()? } else { Bytes::new() };
+        let (_, release) = reader.first_field().filter(|(name, _)| name.ends_with(b"-ver")).unwrap_or_default();
         match &release[..] {
             b"9.1.0" | b"9.1.1" | b"9.1.2" if version.is_valkey() => Some(Version::VALKEY_9_1_0),
             _ if version.is_valkey() => Some(Version::VALKEY_9),
@@ -213,17 +220,17 @@ impl Version {
     }
 }
 
-/// Adds the header and the checksum to the output of an [`Encoder`](crate::Encoder).
-pub fn write_file(version: Version, mut body: impl BufRead, mut out: impl Write) -> Result<()> {
+/// Completes a file that has [`BLANK_HEADER`] and the output of an [`Encoder`](crate::Encoder), which knows the version
+/// only at its end.
+pub fn finish_file(version: Version, mut file: impl Read + Write + Seek) -> io::Result<()> {
+    file.rewind()?;
+    file.write_all(version.header().as_bytes())?;
+    file.rewind()?;
     let mut checksum = CRC.digest();
-    let mut write = |bytes: &[u8]| {
-        checksum.update(bytes);
-        out.write_all(bytes).map(|()| bytes.len())
-    };
-    write(version.header().as_bytes())?;
-    while let written @ 1.. = write(body.fill_buf()?)? {
-        body.consume(written);
+    let mut buffer = vec![0; 256 << 10];
+    while let read @ 1.. = file.read(&mut buffer)? {
+        checksum.update(&buffer[..read]);
     }
-    write(&[END])?;
-    Ok(out.write_all(&checksum.finalize().to_le_bytes())?)
+    checksum.update(&[END]);
+    file.write_all(&[&[END][..], &checksum.finalize().to_le_bytes()].concat())
 }

@@ -23,7 +23,7 @@ use std::io;
 
 use bytes::Bytes;
 pub use encoder::{Encoder, Parts};
-pub use file::{Item, Reader, has_magic, is_compressed, write_file};
+pub use file::{BLANK_HEADER, Item, Reader, finish_file, has_magic, is_compressed};
 pub use format::Version;
 use kv_core::collection::{AnyContents, PageError};
 use kv_core::containment::Panic;

@@ -4,15 +4,21 @@ use kv_core::collection::stream::StreamId;
 use kv_core::collection::{AnyContents, Contents, StreamContents};
 
 use crate::fuzz::{samples, seeds};
-use crate::{Encoder, Error, Item, Reader, Result, Value, Version, payload, write_file};
+use crate::{BLANK_HEADER, Encoder, Error, Item, Reader, Result, Value, Version, finish_file, payload};
+
+fn file_with(body: &[u8], version: Version) -> Vec<u8> {
+    let mut file = [&BLANK_HEADER, body].concat();
+    finish_file(version, std::io::Cursor::new(&mut file)).unwrap();
+    file
+}
 
 fn file(version: Option<Version>) -> Result<Vec<u8>> {
-    let (mut encoder, mut file) = (Encoder::new(vec![], version), vec![]);
+    let mut encoder = Encoder::new(vec![], version);
     for (database, contents) in (0..).zip(samples()) {
         encoder.key(database, "key".into(), Some(5)).collection(&|visit| visit(&contents))?;
     }
     let (body, version) = encoder.finish();
-    write_file(version, &body[..], &mut file).map(|()| file)
+    Ok(file_with(&body, version))
 }
 
 fn read(file: &[u8]) -> Result<Vec<Item>> {
@@ -35,8 +41,7 @@ fn both_dialects_round_trip() {
 fn a_newer_version_is_read_unless_it_has_a_new_type() {
     for version in [Version(18), Version(82)] {
         assert_eq!(read(&file(Some(version)).unwrap()).unwrap(), read(&file(None).unwrap()).unwrap());
-        let mut unknown = vec![];
-        write_file(version, &b"\x28\x01k\x01v"[..], &mut unknown).unwrap();
+        let unknown = file_with(b"\x28\x01k\x01v", version);
         assert!(matches!(read(&unknown), Err(Error::Unknown(_))));
     }
 }

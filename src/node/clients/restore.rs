@@ -1,7 +1,8 @@
 //! Sends a page of a restore to the primaries of its keys, which ingest it like a page of a transfer.
 //!
 //! This covers only new keys without collections, in partitions that are not moving and whose primaries all answer. The
-//! client merges every other object with a request of its own, which also reports any error.
+//! keys of transactional buckets go to their leaders instead. The client merges every other object with a request of its
+//! own, which also reports any error.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,8 +36,8 @@ impl NodeHandle {
         let mut groups = BTreeMap::<_, Vec<usize>>::new();
         for (position, (key, object)) in objects.iter().enumerate() {
             let (partition, bucket) = (view.ring.partition_of(key), view.buckets.settings(&key.bucket));
-            let is_valid = config.limits.object.check_key(key).is_ok() && has_only_strings(object);
-            if is_valid && !bucket.transactions && view.ring.others(partition).len() == 0 {
+            let is_valid = || config.limits.object.check_key(key).is_ok() && has_only_strings(object);
+            if !bucket.transactions && is_valid() && view.ring.others(partition).len() == 0 {
                 groups.entry((partition, bucket.n.unwrap_or(u8::MAX))).or_default().push(position);
             }
         }
@@ -48,7 +49,11 @@ impl NodeHandle {
             }
             positions
         };
-        Restored(join_all(groups.into_iter().map(ingest)).await.concat())
+        let mut restored = join_all(groups.into_iter().map(ingest)).await.concat();
+        if let Ok(transactional) = self.redis.groups.get().map(|groups| groups.restore(&objects)) {
+            restored.extend(transactional.await);
+        }
+        Restored(restored)
     }
 
     /// Returns the keys that `store` has not stored, or `None` if it has failed.

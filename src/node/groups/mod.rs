@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::key::Key;
 use kv_core::recovery::StoreReport;
 use kv_core::request::Failure;
 use kv_core::shard::{SlotRange, Usage};
@@ -23,6 +24,7 @@ use kv_wire::index::PausedIndex;
 use kv_wire::index::{IndexChange, IndexDefinition, IndexReport};
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::resharding::{ReshardPlan, ReshardReport, ReshardRequest};
+use kv_wire::restore::ImportPage;
 
 pub use self::services::{Responder, Services};
 use crate::actors::coordinator::messages::OrderedCall;
@@ -45,6 +47,12 @@ pub trait Groups: Any + Send + Sync {
 
     /// Handles a message from the groups of another node.
     fn serve(&self, from: StoreId, message: Bytes, responder: Responder);
+
+    /// Returns the positions of the keys that were written.
+    fn import(&self, page: ImportPage) -> BoxFuture<'static, Vec<usize>>;
+
+    /// Likewise, for the objects of a backup that belong to transactional buckets and whose keys are absent.
+    fn restore(&self, objects: &[(Key, Bytes)]) -> BoxFuture<'static, Vec<usize>>;
 
     fn list(&self, request: ListRequest, deadline: Moment) -> Pending<ListPage>;
 

@@ -51,6 +51,7 @@ mod disposal;
 mod flush_timer;
 mod flushers;
 mod garbage;
+mod ingestion;
 mod integrity;
 mod journal;
 mod key_filter;
@@ -114,7 +115,7 @@ use self::store::Store;
 use self::syncs::Syncs;
 use self::table_reader::ReadMode;
 pub use self::workers::keep_worker_priority;
-use super::{Batch, Engine, EngineUsage, Prefetched, Ranges, Space, StorageError, disk};
+use super::{Batch, Engine, EngineUsage, Prefetched, Ranges, SortedEntries, Space, StorageError, disk};
 
 /// The engine's name in configuration and in the data directory.
 pub const NAME: &str = "fjall";
@@ -209,6 +210,11 @@ impl Engine for FjallEngine {
         reserve::admit_essential(&self.store.path, batch.bytes() as u64)?;
         self.store.meter.on_apply(&mut batch);
         self.store.writer().apply(batch)
+    }
+
+    fn ingest(&self, space: Space, prefix: &[u8], entries: SortedEntries) -> Result<(), StorageError> {
+        let tree = self.store.view.load().layout.tree_of(space, prefix);
+        self.ingest_tables(tree, entries)
     }
 
     fn sync(&self) -> Result<(), StorageError> {

@@ -202,10 +202,10 @@ impl Export {
             _ => "Redis 7.2 or newer, and Valkey",
         };
         note(format_args!("exported {progress}, for {readers}"));
-        if body.needs_modules {
+        if body.notes.needs_modules {
             note("note: the file has JSON documents or Bloom filters, so the server needs RedisJSON or RedisBloom");
         }
-        Ok(if body.lacks_siblings { Exit::Usage } else { Exit::Done })
+        Ok(if body.notes.lacks_siblings { Exit::Usage } else { Exit::Done })
     }
 
     /// Buckets need not be created, so only an empty result reveals a wrong name, prefix or cluster.

@@ -4,9 +4,10 @@ use bytes::Bytes;
 use kv_backup::snapshot::Stored;
 use kv_cli_runtime::page_file::LARGE_BYTES;
 use kv_client::{AnyContents, Contents, TypedValue};
-use kv_core::collection::PagedCollection;
 use kv_core::collection::patch::whole_bytes;
+use kv_core::collection::{PageError, PageResult, PagedCollection};
 use kv_core::key::Key;
+use kv_wire::restore::EncodedKey;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Entry {
@@ -53,6 +54,29 @@ impl Data {
             // An ordinary bucket gets it whole.
             Data::Large(_) => 4 * LARGE_BYTES,
         }
+    }
+}
+
+impl Value {
+    /// Leaves out the metadata of a string, and fails for a large collection.
+    pub fn encode(&self, name: Bytes) -> PageResult<EncodedKey> {
+        let contents = match &self.data {
+            Data::String { bytes, .. } => {
+                return Ok(EncodedKey {
+                    name,
+                    value: bytes.clone(),
+                    is_collection: false,
+                    expires_ms: self.expires_ms,
+                });
+            }
+            Data::Collection(contents) => contents,
+            Data::Large(_) => return Err(PageError::read_limit()),
+        };
+        let normalized = kv_module_types::of(contents).map(|(module_type, blob)| module_type.contents(blob));
+        let normalized = normalized.transpose().map_err(|error| PageError::Unreadable(error.to_string()))?;
+        let mut collection = normalized.as_ref().unwrap_or(contents).to_collection()?;
+        let expires_ms = collection.stored_expiry(self.expires_ms);
+        Ok(EncodedKey { name, value: collection.encode(), is_collection: true, expires_ms })
     }
 }
 

@@ -4,7 +4,7 @@
 //! [`dataset`], which is the input of [`check`], [`copy`] and [`verify`]. [`follow`] keeps copying a server's changes,
 //! and [`bucket_restore`] imports one bucket of a backup. All of them write through the [`scheduler`], which runs the
 //! writes concurrently but keeps those of one key in order. [`rewind`] writes the differences between a backup
-//! and a cluster, [`export`] writes JSON and RDB files, and [`aof`] loads an append-only file into a new node.
+//! and a cluster, [`export`] writes JSON and RDB files, and [`load`] and [`aof`] fill a new node.
 
 pub mod aof;
 pub mod bucket_restore;
@@ -19,13 +19,16 @@ pub mod follow;
 pub mod indexes;
 pub mod json;
 pub mod libraries;
+pub mod load;
 pub mod mapping;
+mod pager;
 pub mod rdb;
 pub mod redis;
 mod restorable;
 pub mod rewind;
 pub mod scheduler;
 pub mod size;
+mod sorter;
 pub mod source;
 pub mod tally;
 pub mod users;

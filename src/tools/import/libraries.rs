@@ -7,7 +7,7 @@ use kv_admin::Tree;
 use kv_cli_runtime::CliError;
 use kv_client::Client;
 use kv_core::msgpack;
-use kv_lua::Library;
+pub use kv_lua::Library;
 use kv_wire::tree::{FUNCTIONS, FUNCTIONS_BYTES_MAX};
 
 const WRITE_ATTEMPTS: usize = 10;

@@ -1,4 +1,4 @@
-//! Reads RDB files twice: once to check all of them, and once for their keys.
+//! Reads RDB files. An import does so twice: once to check all of them, and once for their keys.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Seek};
@@ -15,6 +15,7 @@ use crate::source::{AOF_ADVICE, Source};
 
 /// The decoder counts more for each element than other readers do.
 const PART_BYTES: usize = 2 * LARGE_BYTES;
+const KEYS_PER_UPDATE: u64 = 64;
 const SERVER_ADVICE: &str =
     "If Redis or Valkey loads this file, import from that server: kv-cli import redis://HOST:PORT";
 
@@ -74,6 +75,14 @@ fn check_and_rewind(
     Ok(Box::new(BufReader::new(copy)))
 }
 
+/// Emits the keys before the file is known to be intact. The overview is incomplete if `emit` has refused one.
+pub fn read_once(path: &Path, emit: Emit) -> Result<Overview, CliError> {
+    let source = Source::open(path)?;
+    let mut overview = Overview::new(Mapping::default());
+    scan(source.text, source.bytes, path, Layout::Whole, &mut overview, Some(emit))?;
+    Ok(overview)
+}
+
 /// Returns the length of the RDB data.
 pub(crate) fn check(
     input: impl BufRead,
@@ -82,11 +91,23 @@ pub(crate) fn check(
     layout: Layout,
     overview: &mut Overview,
 ) -> Result<u64, CliError> {
+    scan(input, bytes, path, layout, overview, None)
+}
+
+fn scan(
+    input: impl BufRead,
+    bytes: Option<u64>,
+    path: &Path,
+    layout: Layout,
+    overview: &mut Overview,
+    mut emit: Option<Emit>,
+) -> Result<u64, CliError> {
     let refuse = |offset: u64, error: Error| {
         let advice = match error {
             Error::TrailingData => {
                 format!("\nGive several RDB files as separate arguments. For an append-only file (AOF), {AOF_ADVICE}")
             }
+            Error::Page(_) => return CliError::file(path, error),
             Error::Io(_) | Error::Checksum | Error::Refused(_) => String::new(),
             _ => format!("\n{SERVER_ADVICE}"),
         };
@@ -98,15 +119,29 @@ pub(crate) fn check(
     let mut codes = vec![];
     let mut progress = Progress::of_bytes(bytes);
     let mut shown = 0;
-    while let Some(item) = reader.next_item(&mut |_| Ok(())).map_err(|error| refuse(reader.offset(), error))? {
+    let now_ms = now_ms();
+    loop {
+        let mut builder = CollectionBuilder::default();
+        let item = reader.next_item(&mut |part| if emit.is_some() { Ok(builder.add(part).map(drop)?) } else { Ok(()) });
+        let Some(item) = item.map_err(|error| refuse(reader.offset(), error))? else { break };
         match item {
-            Item::Key { database, .. } => {
+            Item::Key { database, name, expires_ms, value } => {
                 overview.mapping.check_unambiguous(database)?;
                 if overview.mapping.includes(database) {
                     overview.keys += 1;
                     overview.databases.insert(database);
                 }
-                progress.advance_by(reader.offset() - std::mem::replace(&mut shown, reader.offset()), 1);
+                if let Some(emit) = &mut emit {
+                    let found =
+                        found(value, builder, expires_ms, now_ms).map_err(|error| CliError::file(path, error))?;
+                    if !emit(overview.mapping.key_of(database, name), found) {
+                        return Ok(reader.offset());
+                    }
+                }
+                if overview.keys.is_multiple_of(KEYS_PER_UPDATE) {
+                    progress
+                        .advance_by(reader.offset() - std::mem::replace(&mut shown, reader.offset()), KEYS_PER_UPDATE);
+                }
             }
             Item::Library(code) => codes.push(code),
             Item::ModuleState(name) => _ = modules.insert(name),
@@ -143,16 +178,22 @@ pub(crate) fn read_keys(
         if !mapping.includes(database) {
             continue;
         }
-        let live = |data| Found::Value(Value { data, expires_ms });
-        let found = match value {
-            _ if !keeps_expired && expires_ms.is_some_and(|at_ms| at_ms <= now_ms()) => Found::Gone,
-            Decoded::String(bytes) => live(Data::String { bytes, metadata: None }),
-            Decoded::Collection(contents) if builder.is_empty() => live(Data::Collection(contents)),
-            Decoded::Collection(last) => live(Data::Large(builder.add(last)?)),
-            Decoded::Unsupported(what) => Found::Skipped(format!("KV does not support {what}")),
-        };
+        let found = found(value, builder, expires_ms, if keeps_expired { 0 } else { now_ms() })?;
         if !emit(mapping.key_of(database, name), found) {
             return Ok(false);
         }
     }
+}
+
+/// `earlier` has the other parts of a large collection.
+fn found(value: Decoded, mut earlier: CollectionBuilder, expires_ms: Option<u64>, now_ms: u64) -> Result<Found, Error> {
+    let live = |data| Found::Value(Value { data, expires_ms });
+    Ok(match value {
+        _ if expires_ms.is_some_and(|at_ms| at_ms <= now_ms) => Found::Gone,
+        Decoded::String(bytes) => live(Data::String { bytes, metadata: None }),
+        Decoded::Collection(contents) if !earlier.is_empty() => live(Data::Large(earlier.add(contents)?)),
+        Decoded::Collection(contents) if contents.is_vacant(now_ms) => Found::Gone,
+        Decoded::Collection(contents) => live(Data::Collection(contents)),
+        Decoded::Unsupported(what) => Found::Skipped(format!("KV does not support {what}")),
+    })
 }

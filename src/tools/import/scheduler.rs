@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use kv_admin::EvictionCheck;
 use kv_cli_runtime::{CliError, InFlight};
 use kv_client::{Client, ClientError};
@@ -11,6 +12,7 @@ use kv_core::key::Token;
 use tokio::task::JoinSet;
 
 use crate::entry::Entry;
+use crate::pager::{Pager, SentPage};
 use crate::writer::{self, Outcome, WriteOptions};
 
 pub struct Scheduler {
@@ -20,7 +22,11 @@ pub struct Scheduler {
     pub empty_buckets: BTreeSet<Bytes>,
     pub evictions: EvictionCheck,
     in_flight: InFlight,
-    running: JoinSet<(Job, Result<Outcome, ClientError>)>,
+    running: JoinSet<Answered>,
+    pager: Pager<Job>,
+    running_pages: usize,
+    /// Those that [`Scheduler::next`] has yet to return.
+    answered: VecDeque<(Job, Result<Outcome, ClientError>)>,
     /// The jobs queued behind each running write. Keys with the same token share a queue, which is harmless.
     queues: HashMap<Token, VecDeque<Job>>,
     /// The line and sequence number of each unfinished job.
@@ -35,6 +41,11 @@ struct Job {
     sent: Instant,
 }
 
+enum Answered {
+    Key(Job, Result<Outcome, ClientError>),
+    Page(SentPage<Job>),
+}
+
 impl Scheduler {
     pub async fn new(client: Client, options: WriteOptions, most: u16) -> Scheduler {
         Scheduler {
@@ -44,6 +55,9 @@ impl Scheduler {
             empty_buckets: BTreeSet::new(),
             in_flight: InFlight::new(most),
             running: JoinSet::new(),
+            pager: Pager::default(),
+            running_pages: 0,
+            answered: VecDeque::new(),
             queues: HashMap::new(),
             begun: BTreeSet::new(),
             count: 0,
@@ -55,7 +69,7 @@ impl Scheduler {
     }
 
     pub fn is_done(&self) -> bool {
-        self.running.is_empty()
+        self.begun.is_empty()
     }
 
     /// The first line with an unfinished job.
@@ -81,9 +95,19 @@ impl Scheduler {
 
     /// Waits for the next job to finish. Returns `None` if none is running.
     pub async fn next(&mut self) -> Option<Result<(Entry, Result<Outcome, ClientError>), CliError>> {
-        let (job, result) = match self.running.join_next().await? {
-            Ok(done) => done,
-            Err(error) => return Some(Err(error.into())),
+        let (job, result) = loop {
+            if let Some(answered) = self.answered.pop_front() {
+                break answered;
+            }
+            // A page grows only while another is on its way, so that no key waits for others.
+            if self.running_pages == 0 && !self.pager.is_empty() {
+                self.send_page();
+            }
+            match self.running.join_next().await? {
+                Ok(Answered::Key(job, result)) => break (job, result),
+                Ok(Answered::Page(page)) => self.on_page(page),
+                Err(error) => return Some(Err(error.into())),
+            }
         };
         self.in_flight.end(job.bytes, job.sent, Instant::now());
         if let Ok(Outcome::Written(_)) = result {
@@ -100,12 +124,40 @@ impl Scheduler {
 
     fn send(&mut self, mut job: Job) {
         job.sent = Instant::now();
+        // The keys that a page leaves over get a second attempt.
+        let may_page = !self.options.is_single_attempt;
+        let Some(key) = may_page.then(|| self.pager.encode(&self.client, &job.entry)).flatten() else {
+            return self.send_alone(job);
+        };
+        if !self.pager.has_room_for(&job.entry.key.bucket) {
+            self.send_page();
+        }
+        self.pager.add(job.entry.key.bucket.clone(), key, job);
+    }
+
+    fn send_page(&mut self) {
+        self.running_pages += 1;
+        self.running.spawn(self.pager.send(self.client.clone(), !self.options.skip_existing).map(Answered::Page));
+    }
+
+    fn on_page(&mut self, page: SentPage<Job>) {
+        self.running_pages -= 1;
+        for (job, is_written) in self.pager.finish(page) {
+            if is_written {
+                self.answered.push_back((job, Ok(Outcome::Written(1))));
+            } else {
+                self.send_alone(job);
+            }
+        }
+    }
+
+    fn send_alone(&mut self, job: Job) {
         let is_new = self.empty_buckets.contains(&job.entry.key.bucket);
         let client = self.client.clone();
         let options = WriteOptions { is_new, ..self.options };
         self.running.spawn(async move {
             let result = writer::write(&client, &job.entry, options).await;
-            (job, result)
+            Answered::Key(job, result)
         });
     }
 }

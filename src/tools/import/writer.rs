@@ -47,8 +47,6 @@ pub struct WriteOptions {
     /// Whether the bucket was empty before the import.
     pub is_new: bool,
     pub is_single_attempt: bool,
-    /// Also writes expired collections, because a command of an AOF may extend their TTLs.
-    pub keeps_expired: bool,
 }
 
 pub async fn write(client: &Client, entry: &Entry, mut options: WriteOptions) -> Result<Outcome, ClientError> {
@@ -128,7 +126,6 @@ async fn replace(client: &Client, entry: &Entry, options: &mut WriteOptions) -> 
         _ => return Box::pin(replace_siblings(client, entry, &mut options.skip_existing)).await,
     };
     let is_transactional = || transactional(client, &key.bucket).is_some();
-    let expired_until_ms = if options.keeps_expired { 0 } else { now_ms() };
     match data {
         Data::String { bytes, .. } if options.uses_commands && !skip_existing => {
             if expires_ms.is_none() && (options.is_new || is_transactional()) {
@@ -151,8 +148,8 @@ async fn replace(client: &Client, entry: &Entry, options: &mut WriteOptions) -> 
             Ok(if was_absent { Outcome::Written(1) } else { Outcome::Skipped })
         }
         Data::String { .. } => Box::pin(replace_siblings(client, entry, &mut options.skip_existing)).await,
-        _ if expires_ms.is_some_and(|expires_ms| expires_ms <= expired_until_ms) => Ok(Outcome::Expired),
-        Data::Collection(contents) if contents.is_vacant(expired_until_ms) => Ok(Outcome::Expired),
+        _ if expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms()) => Ok(Outcome::Expired),
+        Data::Collection(contents) if contents.is_vacant(now_ms()) => Ok(Outcome::Expired),
         _ => {
             let condition = if skip_existing { Condition::Absent } else { Condition::Always };
             CollectionWrite { client, key, expires_ms, condition }.run(data).await

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
+use kv_core::collection::patch::Segment;
 use kv_core::id::{Partition, StoreId};
+use kv_core::key::Key;
 use kv_core::recovery::StoreReport;
 use kv_core::request::Failure;
 use kv_core::shard::{Shard, SlotRange, Usage};
@@ -20,10 +22,13 @@ use kv_wire::history::{HistoryResponse, Position};
 use kv_wire::index::{IndexChange, IndexDefinition, IndexReport, PausedIndex};
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::resharding::{ReshardPlan, ReshardReport, ReshardRequest};
+use kv_wire::restore::ImportPage;
 
 use super::Transactions;
 use crate::group::Group;
 use crate::message::{Envelope, Message, Response, decode, encode};
+use crate::pages::PageSteps;
+use crate::state::native::NativeStep;
 use crate::{backup, health, history, indexes, lifecycle, listing, usage};
 
 const LOG_TARGET: &str = "kv::transactions::service";
@@ -64,6 +69,25 @@ impl Groups for Transactions {
             }
             Err(error) => log::warn!(target: LOG_TARGET, "ignoring a malformed message from store {from}: {error}"),
         }
+    }
+
+    fn import(&self, page: ImportPage) -> BoxFuture<'static, Vec<usize>> {
+        let mut steps = PageSteps::new(self);
+        for (position, key) in page.keys.into_iter().enumerate() {
+            let name = key.name.clone();
+            steps.add(position, &page.bucket, &name, NativeStep::Import { key, replaces: page.replaces });
+        }
+        Box::pin(steps.run())
+    }
+
+    fn restore(&self, objects: &[(Key, Bytes)]) -> BoxFuture<'static, Vec<usize>> {
+        let mut steps = PageSteps::new(self);
+        // The segments of a collection must arrive in order.
+        for (position, (key, object)) in objects.iter().enumerate().filter(|(_, it)| !Segment::is_segment(&it.1)) {
+            let step = NativeStep::Restore { name: key.name.clone(), object: object.clone() };
+            steps.add(position, &key.bucket, &key.name, step);
+        }
+        Box::pin(steps.run())
     }
 
     fn list(&self, request: ListRequest, deadline: Moment) -> Pending<ListPage> {

@@ -6,6 +6,7 @@ use kv_core::version::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::events::EventFilter;
+use super::record::StoredRecord;
 use super::strings;
 
 const DETACHED_BYTES_MAX: usize = 32 << 10;
@@ -77,6 +78,17 @@ pub struct IndexState {
     /// The part of [`Totals::digest`] that index entries have contributed since all nodes run release 0.1.7.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub digest: u64,
+}
+
+impl Totals {
+    /// Adds a record if `sign` is 1, and removes it if that is -1.
+    #[inline]
+    pub(super) fn count(&mut self, name: &[u8], record: &StoredRecord, sign: i64) {
+        self.keys = self.keys.saturating_add_signed(sign);
+        self.expiring = self.expiring.saturating_add_signed(sign * i64::from(record.expires_ms.is_some()));
+        self.bytes = self.bytes.saturating_add_signed(sign * (name.len() + record.bytes()) as i64);
+        self.digest ^= record.checksum;
+    }
 }
 
 impl IndexState {

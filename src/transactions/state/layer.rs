@@ -142,6 +142,9 @@ pub(super) enum SharedTable {
 
 impl SharedTable {
     pub fn share(&mut self) -> Arc<EntryTable> {
+        if let SharedTable::Shared(shared) = self {
+            return shared.clone();
+        }
         let shared = Arc::new(std::mem::take(self.to_mut()));
         *self = SharedTable::Shared(shared.clone());
         shared

@@ -9,6 +9,7 @@
 //! | checkpointed | in the storage engine, with a cache on the leader |
 
 mod batches;
+mod committed;
 mod pins;
 mod scan;
 
@@ -26,6 +27,7 @@ use kv_core::sync::lock;
 use kv_core::value::paged_string::StringPages;
 use kv_wire::peer::TopicKind;
 
+pub use self::committed::{CommittedState, StateReader};
 use self::pins::Pins;
 pub use self::scan::{Page, Pairs, SCAN_BYTES_MAX, merge_pages, page_of};
 use super::batch::Header;

@@ -21,6 +21,7 @@ pub mod indexes;
 pub mod keys;
 mod layer;
 mod layers;
+mod loaded;
 mod locks;
 pub mod native;
 mod pages;
@@ -48,9 +49,10 @@ pub use executor::{
 };
 pub use hash_slots::Counters;
 pub use layers::{
-    Checkpointed, Layers, Page, Pairs, ReceiverCounter, SCAN_BYTES_MAX, SharedLayers, describe_damage, merge_pages,
-    page_of,
+    Checkpointed, CommittedState, Layers, Page, Pairs, ReceiverCounter, SCAN_BYTES_MAX, SharedLayers, StateReader,
+    describe_damage, merge_pages, page_of,
 };
+pub use loaded::{EntrySink, Loaded, StateBuilder};
 pub use locks::{Lock, Receipt, Transfer};
 pub use record::StoredRecord;
 pub use replay_mode::ReplayMode;

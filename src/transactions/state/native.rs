@@ -16,12 +16,14 @@ use kv_core::version::{Actor, Context};
 use kv_core::{blob, msgpack};
 use kv_wire::index::IndexChange;
 use kv_wire::list::{ListPage, ListRequest, Listed};
+use kv_wire::restore::EncodedKey;
 use serde::{Deserialize, Serialize};
 
 use super::abort::Abort;
 use super::indexes::Definitions;
 use super::keys;
 use super::layers::SCAN_BYTES_MAX;
+use super::loaded::Loaded;
 use super::locks::Transfer;
 use super::record::StoredRecord;
 use super::request::{Attempt, Language, LeaderRequest};
@@ -68,6 +70,20 @@ pub enum NativeStep {
     /// Replies whether the transfer has reached this destination. If not, it never will.
     CancelTransfer(u64),
     DeleteReceipt(u64),
+    /// Like a merge. Replies whether the key was absent.
+    Restore {
+        #[serde(with = "blob")]
+        name: Bytes,
+        #[serde(with = "blob")]
+        object: Bytes,
+    },
+    /// Replies whether it has written the key.
+    Import {
+        key: EncodedKey,
+        replaces: bool,
+    },
+    /// Replaces all keys by those that a [load](crate::load) has stored.
+    Install(Loaded),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -82,9 +98,13 @@ pub struct Call {
 }
 
 impl NativeStep {
+    pub fn append_to(&self, steps: &mut BytesMut) {
+        strings::put_with(steps, |out| encode(self, out));
+    }
+
     pub fn to_request(&self) -> LeaderRequest {
         let mut steps = BytesMut::new();
-        strings::put_with(&mut steps, |out| encode(self, out));
+        self.append_to(&mut steps);
         LeaderRequest::new(Language::Native, Bytes::new(), steps.freeze())
     }
 }
@@ -100,6 +120,8 @@ pub(super) fn runs_in_closed_shard(request: &LeaderRequest) -> bool {
 pub(super) fn declared_keys(step: Bytes) -> Vec<Bytes> {
     match msgpack::decode(&step) {
         Ok(NativeStep::Call(call)) => vec![call.operation.key().name.clone()],
+        Ok(NativeStep::Restore { name, .. }) => vec![name],
+        Ok(NativeStep::Import { key, .. }) => vec![key.name],
         _ => vec![],
     }
 }
@@ -164,6 +186,13 @@ pub(super) fn execute(
         }
         Ok(NativeStep::CancelTransfer(id)) => reply(Ok(transaction.cancel_transfer(id)?), out),
         Ok(NativeStep::DeleteReceipt(id)) => transaction.delete_receipt(id).and_then(|()| reply(Ok(()), out)),
+        // The client learns of siblings from the merge that follows a refusal.
+        Ok(NativeStep::Restore { name, object }) => {
+            let key = Key { bucket: transaction.settings.bucket.clone(), name };
+            reply(restore::restore(&key, &object, Conflict::Siblings, transaction).map(|exists| !exists), out)
+        }
+        Ok(NativeStep::Import { key, replaces }) => reply(restore::import(key, replaces, transaction), out),
+        Ok(NativeStep::Install(loaded)) => transaction.install(loaded).and_then(|()| reply(Ok(()), out)),
         Ok(NativeStep::Barrier) => reply(Ok(()), out),
         Ok(NativeStep::ReadIndexes) => reply(Ok(transaction.definitions()?), out),
         Ok(NativeStep::MeasureIndexes) => {
@@ -241,7 +270,7 @@ fn run_call(call: Call, transaction: &mut Transaction) -> Result<Answer, Error> 
                 check_covers(context.as_ref())?;
             }
             let expires_ms = expires_ms.or(ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms)));
-            let is_live = expires_ms.is_none_or(|at| at > transaction.expired_until_ms());
+            let is_live = expires_ms.is_none_or(|at| at > now_ms);
             transaction.set(&key.name, is_live.then(|| Record::string(value, metadata, expires_ms)))?;
         }
         Operation::Delete { context, .. } => {
@@ -297,7 +326,7 @@ fn run_edit(
     let mut state = KeyState::new(key.clone(), values_of(stored, transaction)?, None)
         .with_environment(Environment { pages, ..transaction.environment() });
     let old = paged.and_then(|paged| Some((paged, state.string()?.clone())));
-    let edited = state.execute(&edit, settings.interpret, &settings.limits, transaction.expired_until_ms())?;
+    let edited = state.execute(&edit, settings.interpret, &settings.limits, transaction.now_ms())?;
     if !state.is_changed() {
         return Ok(edited);
     }

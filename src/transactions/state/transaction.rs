@@ -54,7 +54,7 @@ use super::waiters::Interest;
 const ENTRY_COST: usize = 16;
 /// What a change occupies in the layer and in the undo log, besides its key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 64;
-const PLACEHOLDER: &[u8] = &[0];
+pub(super) const PLACEHOLDER: &[u8] = &[0];
 const CURSOR_BYTES_MAX: usize = 2 << 20;
 
 /// A message's kind, channel and payload.
@@ -487,10 +487,7 @@ impl Transaction {
         let is_first_write = self.put_entry(entry)?;
         let totals = &mut self.header.totals;
         for (record, sign) in old.iter().map(|old| (old, -1)).chain(new.iter().map(|new| (new, 1))) {
-            totals.keys = totals.keys.saturating_add_signed(sign);
-            totals.expiring = totals.expiring.saturating_add_signed(sign * i64::from(record.expires_ms.is_some()));
-            totals.bytes = totals.bytes.saturating_add_signed(sign * (name.len() + record.bytes()) as i64);
-            totals.digest ^= record.checksum;
+            totals.count(&name, record, sign);
         }
         if !totals.indexes.is_unused() {
             self.update_indexes(&name, old.as_ref(), new.as_ref())?;

@@ -54,6 +54,7 @@ impl ClientRequest {
             | ClientRequest::Reshard(_)
             | ClientRequest::Reshardings
             | ClientRequest::Clock
+            | ClientRequest::Import(_)
             | ClientRequest::DropBucket { .. }
             | ClientRequest::AcceptLoss(_) => None,
             ClientRequest::Restore(page) => {

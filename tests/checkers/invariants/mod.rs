@@ -56,7 +56,7 @@
 //! serializability catches SkipReshardTail, RetryInChild and SwapWithoutCheck. After a recovery, a bucket must have
 //! the shards that any member knew, which catches ForgetNewerShards. Restores under stepping clocks catch
 //! LatestByClock, AcceptRepeatedTime and SplitFlushAll. Dropped databases catch ConfirmDropEarly, and a
-//! rewind beside an application RewindBlindly.
+//! rewind beside an application RewindBlindly. The new replicas of a loaded bucket catch KeepLogAfterLoad.
 //!
 //! Four more mutants affect only the coordination service and are caught by `tests/simulation/nookeeper`:
 //! SessionExpiryByLocalClock, LearnerReadAsCurrent, WipedVoterVotesAgain, RolledBackVoterTakesPart.

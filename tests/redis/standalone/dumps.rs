@@ -1,6 +1,8 @@
 //! Dumps and append-only files of `kv-server redis`.
 
 mod aof;
+mod loads;
+mod moments;
 mod swaps;
 mod versions;
 

@@ -136,6 +136,8 @@ async fn the_log_says_how_to_follow_a_relaxed_appendfsync() {
         until_true("the disk is measured", async || server.log().contains(&advice)).await;
         assert_contains(&server.log(), &["every write waits for an fsync", "ms on this disk"]);
         redis.expect("CONFIG GET appendfsync", "[appendfsync, always]").await;
+        redis.expect(&format!("CONFIG SET appendfsync {value}"), "-ERR").await;
+        redis.expect("CONFIG SET stop-writes-on-bgsave-error yes", "-ERR").await;
 
         let mut redis = server.start(&format!("--appendfsync {value} --{advice}")).await;
         redis.expect("CONFIG GET appendfsync", &format!("[appendfsync, {value}]")).await;

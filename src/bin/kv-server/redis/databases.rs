@@ -40,7 +40,7 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
         let check = async {
             // Another node may have migrated the cluster while this one was down.
             await_lease(node).await;
-            if is_shared(node) { Ok(()) } else { shared::check_size(options, node).await }
+            if is_shared(node) { Ok(()) } else { shared::check_size(options, node, None).await }
         };
         timeout(MIGRATION_WAIT, check).await.unwrap_or(Ok(()))?;
         if !is_shared(node) {
@@ -68,7 +68,7 @@ pub async fn ensure(database: u32, node: &NodeHandle) -> Result<()> {
     kv_redis::memory::create_database(node, database).await.map_err(|error| error.to_string())
 }
 
-fn bucket_of(node: &NodeHandle, database: u32) -> String {
+pub fn bucket_of(node: &NodeHandle, database: u32) -> String {
     node.ring.load().buckets.database_zero().bucket_of(database)
 }
 

@@ -12,6 +12,7 @@ use kv_node::NodeHandle;
 
 use super::directory::{Directory, STORE_RECORD, sync};
 use super::options::Options;
+use super::persistence::aof_guard;
 use super::persistence::files::{Files, KEPT, OUTDATED, exists, unused_name, with_suffix};
 use super::persistence::load::Source;
 use super::persistence::record::{Fingerprint, KnownFile, RECORD, Record};
@@ -136,6 +137,9 @@ fn dump_advice(directory: &Directory, files: &Files) -> String {
 }
 
 fn first_start(options: &Options, directory: &Directory, files: &Files) -> Result<Dump> {
+    if options.persistence.is_aof_enabled {
+        aof_guard::check_copy(files)?;
+    }
     let source = choose_source(options, files, &files.existing()?)?;
     let mut record = Record::new(directory);
     record.data = Some(Fingerprint::default());
@@ -286,7 +290,7 @@ impl Dump {
             let record = source.load(options, directory, node, client, saver).await?;
             // Once the marker is gone, a refused start could no longer return to the replaced store.
             if !replaced.is_empty() {
-                databases::check_size(options, node).await?;
+                databases::check_size(options, node, record.loaded_cache_limit).await?;
             }
             Ok::<_, String>(record)
         };

@@ -221,6 +221,7 @@ impl Server {
         if let Err(error) = saver.check_for_loss().await {
             log::error!("cannot compare the store with its last dump: {error}");
         }
+        saver.guard_aof().await;
         let _serving = self.serving.subscribe();
         prepared.send_replace(Some(node.clone()));
         process.report_ready();

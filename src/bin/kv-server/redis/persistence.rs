@@ -4,6 +4,7 @@
 //! replace them, and the [`writer`] does so. The [`record`] tells them from files that someone else has put there,
 //! which a start may [`load`]. The [`lineage`] tells when they have writes that the store has lost.
 
+pub mod aof_guard;
 pub mod files;
 mod lineage;
 pub mod load;
@@ -35,7 +36,6 @@ pub struct Options {
     pub aof: AofOptions,
     /// `None` until a directive replaces the defaults.
     save_points: Option<Vec<SavePoint>>,
-    stops_writes: bool,
 }
 
 impl Default for Options {
@@ -46,7 +46,6 @@ impl Default for Options {
             aof_directory: "appendonlydir".into(),
             aof: AofOptions { allows_cut_tail: true, ..AofOptions::default() },
             save_points: None,
-            stops_writes: true,
         }
     }
 }
@@ -62,7 +61,6 @@ impl Options {
             "aof-load-corrupt-tail-max-size" => {
                 self.aof.corrupt_tail_bytes_max = parse_size(directive.value()?).ok_or("expected a number of bytes")?;
             }
-            "stop-writes-on-bgsave-error" => self.stops_writes = directive.flag()?,
             "save" => self.add_save_points(directive)?,
             _ => return Ok(false),
         }
@@ -106,7 +104,6 @@ pub fn settings(options: &super::Options, directory: &Directory) -> Settings {
     let mut state = settings.state();
     // Redis reports its start.
     state.last_save_s = now_ms() / 1000;
-    state.stops_writes = own.stops_writes;
     state.is_aof_enabled = own.is_aof_enabled;
     state.save_points = own.save_points.clone().unwrap_or(SavePoint::DEFAULTS.into());
     drop(state);

@@ -13,9 +13,9 @@ const WITHOUT_EFFECT: &str = "\
     min-string-size-* mptcp no-appendfsync-on-rewrite off-cpu-tracking oom-score-* prefetch-* primaryauth primaryuser \
     priority-* proc-title-template propagation-error-behavior proto-max-bulk-len rdb* rdma-* repl-* replica-* \
     req-res-logfile sanitize-dump-payload server-cpulist server_cpulist set-* shutdown-* slave-* slot-migration-* \
-    slowlog-entry-* stream-* syslog-* tcp-backlog tls-alt-* tls-auto-reload-interval tls-ciphers tls-ciphersuites \
-    tls-client-* tls-dh-params-file tls-expected-peer-name tls-groups tls-prefer-server-ciphers tls-session-* \
-    tracking-table-max-keys use-exit-on-panic watchdog-period zset-*";
+    slowlog-entry-* stop-writes-on-bgsave-error stream-* syslog-* tcp-backlog tls-alt-* tls-auto-reload-interval \
+    tls-ciphers tls-ciphersuites tls-client-* tls-dh-params-file tls-expected-peer-name tls-groups \
+    tls-prefer-server-ciphers tls-session-* tracking-table-max-keys use-exit-on-panic watchdog-period zset-*";
 /// Those of the modules that come with Redis or Valkey.
 const OF_MODULES: &str = "bf-* bf.* cf-* json.* ldap.* lua.* search-* search.* ts-* vset-*";
 

@@ -1,4 +1,5 @@
-//! `CONFIG GET` and `CONFIG SET`. Setting a parameter to its current value always succeeds.
+//! `CONFIG GET` and `CONFIG SET`. Setting a parameter to its current value always succeeds, and a change that would
+//! have no effect never does.
 
 use std::collections::BTreeMap;
 
@@ -141,6 +142,11 @@ fn plan_change(session: &Session, name: &str, value: &str, current: &str) -> Com
 }
 
 fn not_settable(name: &str) -> CommandError {
+    match name {
+        "appendfsync" => return invalid(name, "it follows the setting storage.sync, which is read at startup"),
+        "stop-writes-on-bgsave-error" => return invalid(name, "KV stores every write, so a failed save stops none"),
+        _ => {}
+    }
     let settable =
         Vec::from_iter(parameters().filter(|parameter| parameter.set.is_some()).map(|parameter| parameter.name));
     CommandError::other(format!(

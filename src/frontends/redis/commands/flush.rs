@@ -81,6 +81,11 @@ fn flush(arguments: &mut Arguments, session: &Session, databases: Range<u32>) ->
     let connection = session.id;
     Ok(Task::new(Scope::AllKeys, async move {
         client.caller.began(&audit_record);
+        let server = client.channel.shared.standalone.clone().filter(|_| buckets.len() > 1);
+        let _between_snapshots = match &server {
+            Some(server) => Some(server.persistence.moves.read().await),
+            None => None,
+        };
         let all = Transactions::of(client.node())?;
         if buckets.iter().any(|bucket| all.is_unused(bucket)) {
             all.sync_ring().await?;

@@ -17,24 +17,19 @@ use crate::session::Session;
 use crate::store::persistence::{Ending, History, Job, Responder, SavePoint, State};
 use crate::store::standalone::Standalone;
 
-const STOPS_WRITES: &str = "stop-writes-on-bgsave-error";
 const ONLY_STANDALONE: &str = "only `kv-server redis` writes dumps. Acknowledged writes are already stored; for a \
                                copy, use `kv-cli backup` or `kv-cli export --format rdb`";
 const NO_REPLICAS: &str = "KV cannot be the primary of a Redis replica. Use `redis-cli --rdb` for a copy";
 
 pub const PARAMETERS: &[Parameter] = &[
-    Parameter { name: "appendfsync", get: get_fsync, set: Some(set_fsync) },
+    Parameter::fixed("appendfsync", get_fsync),
     Parameter {
         name: "appendonly",
         get: |session| yes_or_no(read(session, |state| state.is_aof_enabled).unwrap_or(true)),
         set: Some(set_aof),
     },
     Parameter { name: "save", get: get_save_points, set: Some(set_save_points) },
-    Parameter {
-        name: STOPS_WRITES,
-        get: |session| yes_or_no(read(session, |state| state.stops_writes).unwrap_or(false)),
-        set: Some(set_stops_writes),
-    },
+    Parameter::fixed("stop-writes-on-bgsave-error", |_| "no".into()),
 ];
 
 fn server(session: &Session) -> CommandResult<Arc<Standalone>> {
@@ -79,19 +74,6 @@ fn get_fsync(session: &Session) -> String {
     .into()
 }
 
-/// A request for less durability is already met.
-fn set_fsync(session: &Session, value: &str) -> CommandResult<Change> {
-    let durability =
-        |name: &str| ["no", "everysec", "always"].iter().position(|known| known.eq_ignore_ascii_case(name));
-    match durability(value) {
-        None => Err(invalid("appendfsync", "argument(s) must be one of the following: everysec, always, no")),
-        wanted if wanted > durability(&get_fsync(session)) => {
-            Err(invalid("appendfsync", "storage.sync is read at startup"))
-        }
-        Some(_) => Ok(change(|| ())),
-    }
-}
-
 fn set_aof(session: &Session, value: &str) -> CommandResult<Change> {
     let is_enabled = parse_flag("appendonly", value)?;
     let server = if is_enabled { saving_server(session) } else { server(session) }?;
@@ -112,12 +94,6 @@ fn set_save_points(session: &Session, value: &str) -> CommandResult<Change> {
     let points = SavePoint::parse(value).ok_or_else(|| invalid("save", "Invalid save parameters"))?;
     let server = saving_server(session)?;
     Ok(change(move || server.persistence.state().save_points = points))
-}
-
-fn set_stops_writes(session: &Session, value: &str) -> CommandResult<Change> {
-    let stops_writes = parse_flag(STOPS_WRITES, value)?;
-    let server = server(session)?;
-    Ok(change(move || server.persistence.state().stops_writes = stops_writes))
 }
 
 /// The section `Persistence` of `INFO`.
@@ -169,7 +145,7 @@ async fn run_job<T>(server: &Standalone, job: impl FnOnce(Responder<T>) -> Job) 
 }
 
 async fn save_now(server: &Standalone) -> CommandResult<()> {
-    run_job(server, |done| Job::Save { writes_aof: false, done: Some(done) }).await
+    run_job(server, |done| Job::Save { writes_aof: false, opening: None, done: Some(done) }).await
 }
 
 /// Unlike Redis, it waits for a running save and then saves again, because backup jobs rarely check the reply.
@@ -193,7 +169,7 @@ pub fn background_save(arguments: &mut Arguments, session: &Session) -> CommandR
             return Err(CommandError::other("Background save already in progress"));
         }
         client.caller.began("bgsave");
-        schedule(&server, false);
+        start_or_schedule(&server, false).await;
         Ok(Reply::status(if is_saving { "Background saving scheduled" } else { "Background saving started" }))
     }))
 }
@@ -204,7 +180,7 @@ pub fn rewrite_aof(_: &mut Arguments, session: &Session) -> CommandResult<Task> 
     Ok(Task::new(Scope::AfterKeys, async move {
         let is_saving = server.persistence.state().is_saving();
         client.caller.began("bgrewriteaof");
-        schedule(&server, true);
+        start_or_schedule(&server, true).await;
         Ok(Reply::status(match is_saving {
             true => "Background append only file rewriting scheduled",
             false => "Background append only file rewriting started",
@@ -212,12 +188,22 @@ pub fn rewrite_aof(_: &mut Arguments, session: &Session) -> CommandResult<Task> 
     }))
 }
 
+/// Unless another save comes first, it returns once the moment of the dump is fixed, as after the fork of Redis.
+async fn start_or_schedule(server: &Standalone, writes_aof: bool) {
+    if server.persistence.state().is_saving() {
+        return schedule(server, writes_aof);
+    }
+    let (opening, is_open) = oneshot::channel();
+    server.persistence.request(Job::Save { writes_aof, opening: Some(opening), done: None });
+    let Err(_) = is_open.await;
+}
+
 /// A waiting save serves every earlier request, which bounds the queue.
 fn schedule(server: &Standalone, with_aof: bool) {
     let is_enough = |job: &Job| matches!(job, Job::Save { writes_aof, .. } if *writes_aof || !with_aof);
     let is_scheduled = server.persistence.state().jobs.iter().any(is_enough);
     if !is_scheduled {
-        server.persistence.request(Job::Save { writes_aof: with_aof, done: None });
+        server.persistence.request(Job::Save { writes_aof: with_aof, opening: None, done: None });
     }
 }
 

@@ -3,6 +3,7 @@
 //! The connections queue [`Job`]s and report the [`State`]. The server runs the jobs one at a time.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::fs::File;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -28,8 +29,8 @@ pub struct Settings {
     pub refusal: Option<&'static str>,
     /// Signals a new job.
     pub has_job: Notify,
-    /// `MOVE` holds it for reading, and a save for writing while it takes the snapshots of the databases one after
-    /// another. The dump could otherwise lack the key.
+    /// `MOVE` and `FLUSHALL` hold it for reading, and a save for writing while it takes its snapshots. A dump could
+    /// otherwise have only a part of such a command.
     pub moves: Arc<RwLock<()>>,
     state: Mutex<State>,
 }
@@ -38,8 +39,6 @@ pub struct Settings {
 pub struct State {
     pub save_points: Vec<SavePoint>,
     pub is_aof_enabled: bool,
-    /// Only reported. A failed save endangers no write, so writes never stop.
-    pub stops_writes: bool,
     /// From `SHUTDOWN SAVE` or `SHUTDOWN NOSAVE`.
     pub saves_at_stop: Option<bool>,
     pub jobs: VecDeque<Job>,
@@ -86,6 +85,8 @@ pub enum Job {
     Save {
         /// Also with `appendonly no`.
         writes_aof: bool,
+        /// Dropped as soon as later writes cannot get into the dump.
+        opening: Option<oneshot::Sender<Infallible>>,
         done: Option<Responder<()>>,
     },
     /// Writes a dump to a file without a name, and returns it with its length.
@@ -166,7 +167,7 @@ impl State {
 }
 
 /// The shards of all databases, or `None` if one is not transactional.
-fn groups(node: &NodeHandle) -> Option<Vec<Arc<Group>>> {
+pub fn groups(node: &NodeHandle) -> Option<Vec<Arc<Group>>> {
     let transactions = Transactions::of(node).ok()?;
     let view = node.ring.load();
     let mut groups = vec![];

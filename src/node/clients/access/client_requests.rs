@@ -7,6 +7,7 @@ use kv_core::request::Failure;
 use kv_wire::capabilities::Capabilities;
 use kv_wire::client::{BackupCommand, ClientRequest, ClientResponse};
 use kv_wire::resharding::{ReshardCommand, ReshardReport};
+use kv_wire::restore::{Restored, check_page_size};
 
 use super::Caller;
 use super::requests::{ADMIN, WATCH};
@@ -49,7 +50,12 @@ impl Policy {
                 Policy { need: ADMIN, needs_permit: false, size: Ok(()) }
             }
             ClientRequest::Indexes(_) => Policy { need: Need::Progress, needs_permit: false, size: Ok(()) },
-            ClientRequest::Restore(page) => Policy { need: ADMIN, needs_permit: true, size: page.check_size() },
+            ClientRequest::Restore(page) => {
+                Policy { need: ADMIN, needs_permit: true, size: check_page_size(page.objects.len()) }
+            }
+            ClientRequest::Import(page) => {
+                Policy { need: ADMIN, needs_permit: true, size: check_page_size(page.keys.len()) }
+            }
         }
     }
 }
@@ -148,6 +154,9 @@ impl NodeHandle {
                 ClientRequest::Restore(page) => {
                     caller.restores();
                     Ok(ClientResponse::Restored(self.restore_page(page).await))
+                }
+                ClientRequest::Import(page) => {
+                    Ok(ClientResponse::Restored(Restored(self.redis.groups.get()?.import(page).await)))
                 }
             }
         })

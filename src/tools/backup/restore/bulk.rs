@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use crate::objects::Entry;
 
 /// A larger object gains little from sharing a request.
-const OBJECT_BYTES_MAX: usize = 16 << 10;
+pub const OBJECT_BYTES_MAX: usize = 16 << 10;
 /// After a chunk whose keys mostly needed merges, this many are not tried.
 const SKIPPED_CHUNKS: u32 = 15;
 

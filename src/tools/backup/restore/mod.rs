@@ -5,7 +5,7 @@
 //! search indexes. Every step is idempotent.
 
 pub mod buckets;
-mod bulk;
+pub mod bulk;
 pub mod indexes;
 pub mod limits;
 pub mod metadata;

@@ -1,5 +1,6 @@
 //! Writes the keys of a cluster or a backup as JSON Lines or as an RDB file.
 
+pub mod dump;
 pub mod json;
 pub mod rdb;
 pub mod source;

@@ -3,7 +3,7 @@
 //! The header has the version, which depends on the data, so the keys first go to a temporary file.
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Seek, Write};
+use std::io::{self, Seek, Write};
 
 use kv_backup::gap::Gap;
 use kv_backup::snapshot::{Snapshot, Stored};
@@ -11,14 +11,14 @@ use kv_cli_runtime::page_file::describe_temporary_error;
 use kv_cli_runtime::{CliError, CliFuture, Name, Progress, count, key_names};
 use kv_client::TypedValue;
 use kv_core::database::{DatabaseZero, database_number};
-use kv_core::id::NodeId;
 use kv_core::key::Key;
 use kv_lua::Library;
-pub use kv_rdb::Version;
 use kv_rdb::{Encoder, Error};
+pub use kv_rdb::{Version, finish_file};
 use kv_wire::tree::FUNCTIONS;
 
 use super::Origin;
+use super::dump::Output;
 use crate::libraries;
 
 pub struct RdbExport<'a> {
@@ -26,14 +26,18 @@ pub struct RdbExport<'a> {
     /// `None` for all databases.
     pub bucket: Option<&'a Name>,
     pub prefix: &'a [u8],
-    /// For [`Encoder::new`], or in a server for [`Encoder::for_server`].
     pub version: Option<Version>,
 }
 
-/// The input of [`kv_rdb::write_file`].
+/// A complete file without a name.
 pub struct RdbBody {
     pub version: Version,
-    content: BufReader<File>,
+    content: File,
+    pub notes: Notes,
+}
+
+#[derive(Default)]
+pub struct Notes {
     /// Whether a key had values besides the exported one.
     pub lacks_siblings: bool,
     pub needs_modules: bool,
@@ -41,66 +45,28 @@ pub struct RdbBody {
 
 impl RdbExport<'_> {
     pub fn encode<'a>(&'a self, progress: &'a mut Progress) -> CliFuture<'a, RdbBody> {
-        self.encode_with(Encoder::new, None, Box::new(|| ()), progress)
-    }
-
-    /// Reads the node `serving` in small pages, and calls `on_open` as soon as the snapshots are taken.
-    pub fn encode_in_server<'a>(
-        &'a self,
-        serving: Option<NodeId>,
-        on_open: Box<dyn FnOnce() + 'a>,
-        progress: &'a mut Progress,
-    ) -> CliFuture<'a, RdbBody> {
-        self.encode_with(Encoder::for_server, serving, on_open, progress)
-    }
-
-    fn encode_with<'a>(
-        &'a self,
-        new_encoder: fn(BufWriter<File>, Option<Version>) -> Encoder<BufWriter<File>>,
-        serving: Option<NodeId>,
-        on_open: Box<dyn FnOnce() + 'a>,
-        progress: &'a mut Progress,
-    ) -> CliFuture<'a, RdbBody> {
         Box::pin(async move {
             let file_error = |error| CliError::Usage(describe_temporary_error(error));
-            let mut encoder = new_encoder(BufWriter::new(tempfile::tempfile().map_err(file_error)?), self.version);
+            let mut content = tempfile::tempfile().map_err(file_error)?;
+            content.write_all(&kv_rdb::BLANK_HEADER).map_err(file_error)?;
+            let output = Output::new(Box::new(content.try_clone().map_err(file_error)?));
+            let mut encoder = Encoder::new(output, self.version);
             let zero = self.origin.database_zero().await?;
             let (libraries, mut snapshot) = self.open().await?;
-            on_open();
-            if let Some(node) = serving {
-                snapshot.shrink_pages_of(node).await?;
-            }
-            let mut lacks_siblings = false;
-            let mut needs_modules = false;
             for library in libraries {
                 encoder.library(&library.source).map_err(|error| encoding_error(&library.name, error))?;
             }
-            while let Some(page) = snapshot.next_page(&|key| self.includes(key, zero)).await? {
-                for (key, _) in page.items.iter().filter(|(_, it)| matches!(it, Stored::Values(all) if all.len() > 1)) {
-                    let key = key_names::show(key);
-                    progress.note(format_args!("error: {key} has siblings; only its newest value is exported"));
-                    lacks_siblings = true;
-                }
-                needs_modules |= page.items.iter().any(|(_, stored)| needs_module(stored));
-                progress.advance(page.partitions_done.into(), page.partitions.into(), page.items.len() as u64, 0);
-                let now_ms = snapshot.now_ms;
-                let encode_page = move || {
-                    for (key, stored) in page.items {
-                        encode_key(&mut encoder, &key, &stored, now_ms)
-                            .map_err(|error| encoding_error(&key_names::show(&key), error))?;
-                    }
-                    Ok::<_, CliError>(encoder)
-                };
-                encoder = snapshot.run_slow(encode_page).await??;
-            }
+            let includes = |key: &Key| self.includes(key, zero);
+            let (encoder, notes) = encode_snapshot(encoder, &mut snapshot, &includes, progress).await?;
             if matches!(self.origin, Origin::Backup(_)) && snapshot.expired > 0 {
                 let keys = count(snapshot.expired, "key");
                 progress.note(format_args!("note: leaving out {keys} that expired; a JSON export has them"));
             }
-            let (mut content, version) = encoder.finish();
+            let (mut output, version) = encoder.finish();
+            output.flush().and_then(|()| kv_rdb::finish_file(version, &content)).map_err(file_error)?;
             progress.count_bytes(content.stream_position().map_err(file_error)?);
             content.rewind().map_err(file_error)?;
-            Ok(RdbBody { version, content: BufReader::new(content.into_parts().0), lacks_siblings, needs_modules })
+            Ok(RdbBody { version, content, notes })
         })
     }
 
@@ -125,8 +91,36 @@ impl RdbExport<'_> {
 
 impl RdbBody {
     pub fn write_file(&mut self, output: &mut dyn Write) -> io::Result<()> {
-        kv_rdb::write_file(self.version, &mut self.content, output).map_err(io::Error::other)
+        io::copy(&mut self.content, output).map(drop)
     }
+}
+
+pub(super) async fn encode_snapshot(
+    mut encoder: Encoder<Output>,
+    snapshot: &mut Snapshot,
+    includes: &dyn Fn(&Key) -> bool,
+    progress: &mut Progress,
+) -> Result<(Encoder<Output>, Notes), CliError> {
+    let mut notes = Notes::default();
+    while let Some(page) = snapshot.next_page(includes).await? {
+        for (key, _) in page.items.iter().filter(|(_, it)| matches!(it, Stored::Values(all) if all.len() > 1)) {
+            let key = key_names::show(key);
+            progress.note(format_args!("error: {key} has siblings; only its newest value is exported"));
+            notes.lacks_siblings = true;
+        }
+        notes.needs_modules |= page.items.iter().any(|(_, stored)| needs_module(stored));
+        progress.advance(page.partitions_done.into(), page.partitions.into(), page.items.len() as u64, 0);
+        let now_ms = snapshot.now_ms;
+        let encode_page = move || {
+            for (key, stored) in page.items {
+                encode_key(&mut encoder, &key, &stored, now_ms)
+                    .map_err(|error| encoding_error(&key_names::show(&key), error))?;
+            }
+            Ok::<_, CliError>(encoder)
+        };
+        encoder = snapshot.run_slow(encode_page).await??;
+    }
+    Ok((encoder, notes))
 }
 
 fn needs_module(stored: &Stored) -> bool {
@@ -138,7 +132,7 @@ fn needs_module(stored: &Stored) -> bool {
     }
 }
 
-fn encode_key(encoder: &mut Encoder<BufWriter<File>>, key: &Key, stored: &Stored, now_ms: u64) -> kv_rdb::Result<()> {
+fn encode_key(encoder: &mut Encoder<Output>, key: &Key, stored: &Stored, now_ms: u64) -> kv_rdb::Result<()> {
     let database = database_number(&key.bucket).unwrap_or(0);
     let name = key.name.clone();
     match stored {

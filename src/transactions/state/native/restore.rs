@@ -1,4 +1,5 @@
-//! Restores the keys of a backup. A key that exists is left unchanged, unless its segments say otherwise.
+//! Writes the keys of a backup or an import. A restore leaves a key that exists unchanged, unless its segments say
+//! otherwise.
 //!
 //! The pages of a collection that arrives in [segments](Segment) go to a tree that no record refers to, and the last
 //! segment writes the record. The progress is replicated, so a restore continues after a failover or an interruption.
@@ -12,6 +13,7 @@ use kv_core::request::{self, Failure};
 use kv_core::value::{Record, Value};
 use kv_core::version::Object;
 use kv_core::{allowance, msgpack};
+use kv_wire::restore::EncodedKey;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -42,6 +44,26 @@ pub fn restore(key: &Key, entry: &Bytes, conflict: Conflict, transaction: &mut T
     Ok(exists)
 }
 
+/// Returns whether it has written the key. It leaves every case that needs an explanation to a request for that key.
+pub fn import(key: EncodedKey, replaces: bool, transaction: &mut Transaction) -> Result<bool, Error> {
+    let EncodedKey { name, value, is_collection, expires_ms } = key;
+    allowance::spend(value.len()).map_err(Abort::from)?;
+    // No element is larger than its collection.
+    transaction.settings.limits.check_value(&value, None)?;
+    let now_ms = transaction.now_ms();
+    let is_expired = expires_ms.is_some_and(|at_ms| at_ms <= now_ms);
+    if is_expired || transaction.is_full() || !replaces && transaction.stored(&name)?.is_some() {
+        return Ok(false);
+    }
+    let record = match is_collection {
+        true => collection_record(&value, expires_ms, now_ms)?,
+        false => Some(Record::string(value, None, expires_ms)),
+    };
+    let Some(record) = record else { return Ok(false) };
+    transaction.set(&name, Some(record))?;
+    Ok(true)
+}
+
 fn check_supported(is_blob: bool, transaction: &Transaction) -> Result<(), Failure> {
     if is_blob && !transaction.allows_version_8() {
         return Err(Failure::Invalid(collection::NEEDS_VERSION_8.into()));
@@ -58,7 +80,14 @@ fn record_of(object: &Bytes, conflict: Conflict, now_ms: u64) -> Result<Option<R
     if !collection::is_marker(metadata.as_ref()) {
         return Ok(Some(Record::string(bytes, metadata, expires_ms)));
     }
-    let original = Collection::from_whole(&bytes).map_err(malformed)?;
+    collection_record(&bytes, expires_ms, now_ms)
+}
+
+fn collection_record(whole: &Bytes, expires_ms: Option<u64>, now_ms: u64) -> Result<Option<Record>, Failure> {
+    let original = Collection::from_whole(whole).map_err(malformed)?;
+    if original.is_plain_root() {
+        return Ok(Some(Record { value: original.into(), metadata: None, expires_ms }));
+    }
     let mut copy = AnyContents::of(&original, now_ms).and_then(|live| live.to_collection()).map_err(malformed)?;
     let expires_ms = copy.stored_expiry(original.own_expiry(expires_ms));
     Ok((!copy.is_vacant()).then_some(Record { value: copy.into(), metadata: None, expires_ms }))
@@ -76,10 +105,7 @@ fn add_segment(key: &Key, segment: Segment, transaction: &mut Transaction) -> Re
     let keeps_stored = stored.as_ref().is_some_and(|stored| !replaces || is_repeated(stored));
     let expected_version = version_in(since.as_ref(), key, transaction.settings.group)?;
     let has_changed = since.is_some() && !keeps_stored && expected_version != stored.map_or(0, |it| it.version);
-    if keeps_stored
-        || has_changed
-        || !replaces && expires_ms.is_some_and(|at_ms| at_ms <= transaction.expired_until_ms())
-    {
+    if keeps_stored || has_changed || !replaces && expires_ms.is_some_and(|at_ms| at_ms <= transaction.now_ms()) {
         if let Some(Staged { tree, .. }) = earlier {
             transaction.discard_tree(tree)?;
             transaction.put(staged_key, Bytes::new())?;

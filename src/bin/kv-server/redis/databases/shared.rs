@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use super::{
     CHANGING, Directory, EVENTS, LIMIT, Options, POLL, Result, apply_if_changed, await_lease, bucket_of, is_shared, set,
 };
+use crate::redis::persistence::record::Record;
 
 /// Starts the directory's record of a directive, to tell it from that of release 0.1.6 with its separate limits.
 const FOR_ALL: &str = "all";
@@ -22,7 +23,8 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
     let keeps_limit = is_first_start && is_in_cluster;
     // Nothing has changed yet if this fails, so the next start checks again.
     if is_switching || is_first_start && !keeps_limit {
-        check_size(options, node).await?;
+        let source_limit = Record::read(directory)?.and_then(|record| record.loaded_cache_limit);
+        check_size(options, node, source_limit).await?;
     }
 
     let max_bytes = options.memory.limit();
@@ -65,7 +67,10 @@ fn is_of_separate_databases(record: &str) -> bool {
 }
 
 /// Fails if applying the limit would evict keys that were loaded, or that had room in separate databases.
-pub async fn check_size(options: &Options, node: &NodeHandle) -> Result<()> {
+///
+/// A full cache exceeds its limit between two evictions, and so does its dump. If that `source_limit` was no
+/// higher, the keys were about to be evicted anyway.
+pub async fn check_size(options: &Options, node: &NodeHandle, source_limit: Option<u64>) -> Result<()> {
     let max_bytes = options.memory.max_bytes;
     if max_bytes == 0 {
         return Ok(());
@@ -85,7 +90,12 @@ pub async fn check_size(options: &Options, node: &NodeHandle) -> Result<()> {
         totals.bytes
     );
     let advice = format!("Raise maxmemory to at least {}mb", totals.bytes.div_ceil(1 << 20));
-    if options.memory.policy.order().can_evict(totals.expiring) {
+    let evicts = options.memory.policy.order().can_evict(totals.expiring);
+    if evicts && source_limit.is_some_and(|limit| limit <= max_bytes) {
+        log::warn!("{problem}, so keys are evicted now");
+        return Ok(());
+    }
+    if evicts {
         return Err(format!(
             "{problem}, so keys would be evicted at once. All keys have been kept. Choose one:\n\
              - {advice}. It limits all databases together\n\

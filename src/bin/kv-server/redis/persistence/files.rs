@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use kv_import::aof::manifest;
 
+use super::aof_guard;
 use crate::redis::directory::sync;
 use crate::redis::options::Options;
 use crate::redis::{Result, in_file};
@@ -24,8 +25,8 @@ pub struct Files {
     pub dump: PathBuf,
     /// The AOF of Redis 6. Later releases load it too, unless there is a manifest.
     pub single_aof: PathBuf,
-    aof_directory: PathBuf,
-    manifest: PathBuf,
+    pub aof_directory: PathBuf,
+    pub manifest: PathBuf,
 }
 
 impl Files {
@@ -65,13 +66,14 @@ impl Files {
                 parts.push(entry.path());
             }
         }
+        parts.retain(|path| !aof_guard::has(self, path));
         parts.sort_by_key(|path| *path != self.manifest);
         Ok(parts)
     }
 
     /// The files with the data of the AOF, in order.
     pub fn aof_to_load(&self) -> Result<Vec<PathBuf>> {
-        if !exists(&self.manifest)? {
+        if aof_guard::is_placed(self) || !exists(&self.manifest)? {
             if exists(&self.single_aof)? {
                 return Ok(vec![self.single_aof.clone()]);
             }

@@ -4,23 +4,25 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use indicatif::HumanBytes;
-use kv_cli_runtime::{CliError, CliFuture, Interrupt, MAX_IN_FLIGHT, Progress, count};
+use kv_cli_runtime::{CliError, CliFuture, count, now_ms};
 use kv_client::Builder;
+use kv_core::shard::Shard;
 use kv_import::aof::{Aof, AofOptions, Target, Words};
-use kv_import::dataset::Keys;
+use kv_import::dataset::Overview;
 use kv_import::export::rdb::Version;
-use kv_import::mapping::Mapping;
-use kv_import::scheduler::Scheduler;
-use kv_import::writer::WriteOptions;
-use kv_import::{copy, rdb};
+use kv_import::load::{Collected, Collector};
+use kv_import::{libraries, rdb};
 use kv_node::NodeHandle;
 use kv_node::redis::script_cache::sha1_hex;
 use kv_resp::Reply;
 use kv_storage::disk::free_bytes;
-use kv_transactions::Transactions;
+use kv_transactions::load::{self, Load};
 use kv_transactions::state::ReplayMode;
+use kv_transactions::{Group, Transactions};
 use tokio::sync::{mpsc, oneshot};
 
 use super::files::Files;
@@ -29,12 +31,14 @@ use super::record::{Fingerprint, KnownFile, Record};
 use super::saver::Saver;
 use crate::redis::directory::Directory;
 use crate::redis::options::Options;
-use crate::redis::{Result, databases};
+use crate::redis::{Result, databases, in_file};
 
-const INCOMPLETE: &str = "it was not loaded completely; the log has the reasons, but not the names of the keys";
-const LIMITS_ADVICE: &str = "If a value is too large, set proto-max-bulk-len, which allows up to 64 MiB, or `kv-set \
-                             limits.object_bytes_max BYTES`. Delete or rename an empty key in Redis, and then \
-                             send it SAVE or, for an AOF, BGREWRITEAOF.";
+const INCOMPLETE: &str = "it was not loaded completely";
+const LIMITS_ADVICE: &str = "Raise the limit with `kv-set limits.NAME BYTES`. Or delete or rename the key in Redis, and \
+                             then send it SAVE or, for an AOF, BGREWRITEAOF.";
+/// The keys are sorted in runs of this size. Larger ones would only miss the processor's caches more often.
+const SORT_BYTES_MAX: u64 = 32 << 20;
+const SORT_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Clone)]
 pub enum Source {
@@ -50,6 +54,7 @@ struct Request {
 }
 
 /// Passes commands from the loading thread to the node's event loop.
+#[derive(Clone)]
 struct RemoteTarget {
     requests: mpsc::Sender<Request>,
     mode: ReplayMode,
@@ -74,6 +79,30 @@ impl Target for RemoteTarget {
             _ = self.requests.send(Request { database, commands, done }).await;
             result.await.unwrap_or_else(|_| Err("the node has stopped".into())).map_err(CliError::Usage)
         })
+    }
+}
+
+/// What the reading of the files has found.
+struct Contents {
+    keys: Collected,
+    overview: Overview,
+    aof: Option<Aof>,
+}
+
+/// Ends the blocking work of a load whose future is dropped.
+#[derive(Default)]
+struct Cancellation(Arc<AtomicBool>);
+
+impl Drop for Cancellation {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Cancellation {
+    fn check(&self) -> impl Fn() -> bool + use<> {
+        let is_cancelled = self.0.clone();
+        move || is_cancelled.load(Ordering::Relaxed)
     }
 }
 
@@ -104,30 +133,12 @@ impl Source {
         // An AOF's commands are not repeated after a failure, so they must not meet an election.
         saver.await_keys_digest().await;
 
-        let (sender, mut requests) = mpsc::channel(1);
-        let mode = Transactions::of(node).map_err(|failure| failure.to_string())?.replay_mode();
-        let target = RemoteTarget { requests: sender, mode };
-        let source = self.clone();
-        let aof_options = options.persistence.aof.clone();
-        let databases = options.memory.databases;
-        let builder = client.clone();
-        let mut loading = pin!(on_thread(async move || {
-            let imported = source.import(&target, aof_options, databases, builder).await;
-            imported.map_err(|error| error.to_string())
-        }));
-        let commands = loop {
-            tokio::select! {
-                biased;
-                result = &mut loading => break result.map_err(|error| with_advice(error, directory, node))?,
-                Some(Request { database, commands, done }) = requests.recv() => {
-                    _ = done.send(run(database, &commands, node).await);
-                }
-            }
-        };
+        let commands = self.fill(options, node, client).await.map_err(|error| with_advice(error, directory, node))?;
         // Later releases append only to the files of a manifest.
         if is_single_aof && commands > 0 {
             record.rdb_version.get_or_insert(Version::REDIS_5.0);
         }
+        record.loaded_cache_limit = cache_limit(self.path()).filter(|_| commands == 0);
 
         let keys = saver.await_keys_digest().await;
         let client = client.clone();
@@ -136,56 +147,123 @@ impl Source {
     }
 
     /// Returns the number of commands.
-    async fn import(
-        &self,
-        target: &RemoteTarget,
-        aof_options: AofOptions,
-        databases: u32,
-        client: Builder,
-    ) -> std::result::Result<u64, CliError> {
+    async fn fill(&self, options: &Options, node: &NodeHandle, client: &Builder) -> Result<u64> {
         let path = self.path();
-        let (aof, mut overview, read) = match self {
-            Source::Dump(_) => {
-                let files = vec![(kv_import::source::Source::open(path)?, path.into())];
-                let (overview, read) = rdb::open(files, Mapping::default())?;
-                (None, overview, read)
-            }
-            Source::Aof(paths) => {
-                let (aof, overview, read) = Aof::check(paths, aof_options, target)?;
-                (Some(aof), overview, read)
-            }
-        };
-        if let Some(last) = overview.databases.last().filter(|last| **last >= databases) {
-            return Err(CliError::file(path, format!("it has keys in database {last}; raise the directive databases")));
+        let (sender, mut requests) = mpsc::channel(1);
+        let mode = Transactions::of(node).map_err(|failure| failure.to_string())?.replay_mode();
+        let target = RemoteTarget { requests: sender, mode };
+        let Contents { keys, mut overview, aof } = self.read(options, node, target.clone()).await?;
+        if let Some(last) = overview.databases.last().filter(|last| **last >= options.memory.databases) {
+            return Err(in_file(path)(format!("it has keys in database {last}; raise the directive databases")));
+        }
+        if let Some((reason, _)) = overview.libraries.errors.first() {
+            return Err(in_file(path)(format!("{INCOMPLETE}: {reason}")));
         }
         overview.databases.insert(0);
         let used = Vec::from_iter(overview.databases.iter().copied());
         for database in &used {
-            target.run(*database, vec![]).await?;
+            databases::ensure(*database, node).await?;
         }
-        let keeps_expired = aof.as_ref().is_some_and(Aof::has_commands);
-        target.set_replaying(keeps_expired);
-        let options = WriteOptions { uses_commands: true, keeps_expired, ..WriteOptions::default() };
-        let mut scheduler = Scheduler::new(client.connect().await?, options, MAX_IN_FLIGHT).await;
-        copy::prepare(&mut overview, &mut scheduler).await;
-        let progress = &mut Progress::of_keys(overview.keys);
-        let keys = Keys::spawn(read)?;
-        let report = copy::copy(keys, overview.keys, &mut scheduler, progress, &mut Interrupt::ctrl_c()?).await?;
-        if let Some(error) = report.source_error {
-            return Err(error);
+        target.set_replaying(aof.as_ref().is_some_and(Aof::has_commands));
+        let mut loaded = count(keys.databases.values().map(|loaded| loaded.totals.keys).sum::<u64>(), "key");
+        install(keys, node).await.map_err(|error| in_file(path)(format!("{INCOMPLETE}: {error}")))?;
+
+        let client = client.clone();
+        let functions = overview.libraries.loaded;
+        let mut finishing = pin!(on_thread(async move || {
+            let finish = async {
+                if !functions.is_empty() {
+                    libraries::store(&client.connect().await?, &functions, &functions).await?;
+                }
+                let Some(aof) = aof else { return Ok(None) };
+                aof.replay(&target, &used).await.map(Some)
+            };
+            finish.await.map_err(|error: CliError| error.to_string())
+        }));
+        let commands = loop {
+            tokio::select! {
+                biased;
+                result = &mut finishing => break result?,
+                Some(Request { database, commands, done }) = requests.recv() => {
+                    _ = done.send(run(database, &commands, node).await);
+                }
+            }
+        };
+        for database in overview.databases {
+            load::finish(&group_of(database, node)?).await?;
         }
-        if !report.is_complete || report.tally.failed > 0 || !overview.libraries.is_complete() {
-            return Err(CliError::file(path, INCOMPLETE));
-        }
-        let mut loaded = count(report.tally.keys, "key");
-        let mut commands = 0;
-        if let Some(aof) = aof {
-            commands = aof.replay(target, &used).await?;
+        if let Some(commands) = commands {
             loaded = format!("{loaded} and {}", count(commands, "command"));
         }
         log::info!("loaded {loaded} from {}", path.display());
-        Ok(commands)
+        Ok(commands.unwrap_or(0))
     }
+
+    async fn read(&self, options: &Options, node: &NodeHandle, target: RemoteTarget) -> Result<Contents> {
+        let config = &node.config.node;
+        let collector = Collector::new(kv_import::load::Target {
+            partitions: node.ring.load().ring.partitions(),
+            limits: node.env.settings().limits(true),
+            page_bytes_max: config.limits.message_bytes_max as usize / 4,
+            // The cache is still empty.
+            memory_bytes: config.storage.records_bytes().clamp(SORT_BYTES_MIN, SORT_BYTES_MAX) as usize,
+            now_ms: now_ms(),
+        })?;
+        let source = self.clone();
+        let aof_options = options.persistence.aof.clone();
+        let cancellation = Cancellation::default();
+        let is_cancelled = cancellation.check();
+        on_thread(async move || source.read_into(collector, aof_options, &target, &is_cancelled)).await
+    }
+
+    fn read_into(
+        &self,
+        mut collector: Collector,
+        aof_options: AofOptions,
+        target: &RemoteTarget,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Contents> {
+        let mut added = Ok(());
+        let emit = &mut |key, found| {
+            added = if is_cancelled() { Err("the server is stopping".into()) } else { collector.add(key, found) };
+            added.is_ok()
+        };
+        let read = match self {
+            Source::Dump(path) => rdb::read_once(path, emit).map(|overview| (overview, None)),
+            Source::Aof(paths) => Aof::check(paths, aof_options, target)
+                .and_then(|(aof, overview, read_keys)| read_keys(emit).map(|()| (overview, Some(aof)))),
+        };
+        let (overview, aof) = read.map_err(|error| error.to_string())?;
+        let keys = added.and_then(|()| collector.finish());
+        Ok(Contents {
+            keys: keys.map_err(|error| in_file(self.path())(format!("{INCOMPLETE}: {error}")))?,
+            overview,
+            aof,
+        })
+    }
+}
+
+fn group_of(database: u32, node: &NodeHandle) -> Result<Arc<Group>> {
+    let bucket = databases::bucket_of(node, database);
+    let group = Transactions::of(node).and_then(|all| all.group(bucket.as_bytes(), Shard::ONLY));
+    group.map_err(|failure| failure.to_string())
+}
+
+async fn install(mut keys: Collected, node: &NodeHandle) -> Result<()> {
+    let mut loads = vec![];
+    for (database, loaded) in &keys.databases {
+        loads.push((*database, Load::begin(group_of(*database, node)?).await?, *loaded));
+    }
+    let cancellation = Cancellation::default();
+    let is_cancelled = cancellation.check();
+    let store = async move || {
+        loads.iter().try_for_each(|(database, load, _)| keys.store(*database, load, &is_cancelled))?;
+        Ok(loads)
+    };
+    for (_, load, loaded) in on_thread(store).await? {
+        load.install(loaded).await?;
+    }
+    Ok(())
 }
 
 fn with_advice(error: String, directory: &Directory, node: &NodeHandle) -> String {
@@ -197,7 +275,7 @@ fn with_advice(error: String, directory: &Directory, node: &NodeHandle) -> Strin
             HumanBytes(free),
             HumanBytes(reserved)
         ),
-        _ if error.ends_with(INCOMPLETE) || error.contains("limits.") => format!("{error}. {LIMITS_ADVICE}"),
+        _ if error.contains("limit") || error.contains("key is empty") => format!("{error}. {LIMITS_ADVICE}"),
         _ => error,
     }
 }
@@ -213,4 +291,8 @@ async fn run(database: u32, commands: &[Words], node: &NodeHandle) -> Result<Vec
 /// The newest version that the server which has written this file can load.
 fn newest_version(path: &Path) -> Option<u16> {
     Some(Version::of_writer(BufReader::new(File::open(path).ok()?))?.0)
+}
+
+fn cache_limit(path: &Path) -> Option<u64> {
+    kv_import::export::dump::cache_limit_of(BufReader::new(File::open(path).ok()?))
 }

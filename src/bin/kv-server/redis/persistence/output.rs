@@ -25,14 +25,15 @@ pub struct Output {
     unsynced_bytes: usize,
 }
 
-impl Output {
-    pub fn create(path: &Path, pace: Pace) -> io::Result<BufWriter<Output>> {
-        Ok(BufWriter::with_capacity(CHUNK_BYTES, Output { file: File::create(path)?, pace, unsynced_bytes: 0 }))
-    }
+/// The file can be read too.
+pub fn create(path: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).create(true).truncate(true).open(path)
+}
 
-    pub fn finish(mut output: BufWriter<Output>) -> io::Result<()> {
-        output.flush()?;
-        output.get_ref().file.sync_all()
+impl Output {
+    pub fn buffered(file: &File, pace: Pace) -> io::Result<BufWriter<Box<dyn Write + Send>>> {
+        let output = Output { file: file.try_clone()?, pace, unsynced_bytes: 0 };
+        Ok(BufWriter::with_capacity(CHUNK_BYTES, Box::new(output)))
     }
 }
 
@@ -56,7 +57,9 @@ impl Write for Output {
 }
 
 pub fn copy(from: &Path, to: &Path, pace: Pace) -> io::Result<()> {
-    let mut output = Output::create(to, pace)?;
+    let file = create(to)?;
+    let mut output = Output::buffered(&file, pace)?;
     io::copy(&mut File::open(from)?, &mut output)?;
-    Output::finish(output)
+    output.flush()?;
+    file.sync_all()
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use kv_client::Builder;
-use kv_import::libraries;
+use kv_import::libraries::{self, Library};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -32,6 +32,8 @@ pub struct Record {
     pub is_dump_outdated: bool,
     /// The RDB version for the server that has written the loaded file, if it may not load the default one.
     pub rdb_version: Option<u16>,
+    /// The `maxmemory` of the cache that has written the loaded file, if that was KV.
+    pub loaded_cache_limit: Option<u64>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -143,6 +145,10 @@ impl Stat {
 }
 
 impl Fingerprint {
+    pub fn new(keys: u64, libraries: &[Library]) -> Fingerprint {
+        Fingerprint { keys, libraries: libraries.iter().fold(0, |digest, library| digest ^ xxh3_64(&library.source)) }
+    }
+
     pub fn has_libraries(&self) -> bool {
         self.libraries != 0
     }
@@ -152,7 +158,6 @@ impl Fingerprint {
         let Some(keys) = keys else { return Ok(None) };
         let client = client.clone().connect().await.map_err(|error| error.to_string())?;
         let (all, _) = libraries::read(&client).await.map_err(|error| error.to_string())?;
-        let libraries = all.iter().fold(0, |digest, library| digest ^ xxh3_64(&library.source));
-        Ok(Some(Fingerprint { keys, libraries }))
+        Ok(Some(Fingerprint::new(keys, &all)))
     }
 }

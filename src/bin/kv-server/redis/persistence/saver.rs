@@ -12,13 +12,15 @@ use kv_node::NodeHandle;
 use kv_node::runtime::env::{Moment, now};
 use kv_redis::persistence::{Job, SavePoint, Settings, catch_up};
 use kv_storage::disk::free_bytes;
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use super::aof_guard;
 use super::files::Files;
 use super::lineage::Lineage;
 use super::on_thread;
 use super::output::Pace;
-use super::writer::{Targets, Writer};
+use super::writer::{Request, Targets, Writer};
 use crate::redis::Result;
 use crate::redis::directory::Directory;
 
@@ -44,9 +46,8 @@ pub struct Saver<'a> {
     lineage: Mutex<Lineage>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
 enum Trigger {
-    Command,
+    Command(Option<oneshot::Sender<Infallible>>),
     SavePoint,
     Stop,
 }
@@ -71,7 +72,7 @@ impl<'a> Saver<'a> {
             directory: directory.clone(),
             files,
             client,
-            node: node.config.node.id,
+            node: node.clone(),
             store,
             moves,
             busy: Default::default(),
@@ -111,6 +112,17 @@ impl<'a> Saver<'a> {
         Ok(())
     }
 
+    /// Call it before clients are admitted. See [`aof_guard`].
+    pub async fn guard_aof(&self) {
+        if self.settings.refusal.is_some() || !self.settings.state().is_aof_enabled {
+            return;
+        }
+        let writer = self.writer.clone();
+        if let Err(error) = on_thread(async move || writer.guard_aof().await).await {
+            log::error!("after a kill, Redis would start in this directory without KV's latest writes: {error}");
+        }
+    }
+
     pub async fn serve(&self) -> Infallible {
         let mut schedule = Schedule { last_success: now(), not_before: now() };
         loop {
@@ -123,8 +135,8 @@ impl<'a> Saver<'a> {
                     }
                     continue;
                 }
-                Some(Job::Save { writes_aof, done }) => {
-                    let result = self.save(self.targets(writes_aof), Trigger::Command).await;
+                Some(Job::Save { writes_aof, opening, done }) => {
+                    let result = self.save(self.targets(writes_aof), Trigger::Command(opening)).await;
                     if let Some(done) = done {
                         _ = done.send(result.clone());
                     }
@@ -192,21 +204,27 @@ impl<'a> Saver<'a> {
 
     async fn write(&self, targets: Targets, trigger: Trigger) -> Result<u64> {
         let writer = self.writer.clone();
+        // `CONFIG SET appendonly yes` leads here.
+        self.guard_aof().await;
         // This waits for the leaders, which know whether writes were lost.
         let keys = self.keys_digest().await;
         let position = self.settings.state().position(&self.node);
         let lineage = Lineage::read(&self.node);
         self.keep_files_after_loss().await?;
-        let is_periodic = trigger == Trigger::SavePoint;
-        if let Err(reason) = self.check_size(is_periodic).await {
+        let is_periodic = matches!(trigger, Trigger::SavePoint);
+        if let Err(reason) = self.check_size(is_periodic, targets.aof).await {
             if is_periodic {
                 on_thread(async move || writer.move_aside(targets.aof).await).await?;
             }
             return Err(reason);
         }
-        let pace = if trigger == Trigger::Stop { Pace::Full } else { Pace::Background };
-        let recorded = lineage.clone();
-        let bytes = on_thread(async move || writer.save(keys, recorded, targets, pace).await).await?;
+        let (pace, opening) = match trigger {
+            Trigger::Command(opening) => (Pace::Background, opening),
+            Trigger::SavePoint => (Pace::Background, None),
+            Trigger::Stop => (Pace::Full, None),
+        };
+        let request = Request { keys, lineage: lineage.clone(), targets, pace, opening };
+        let bytes = on_thread(async move || writer.save(request).await).await?;
         *lock(&self.lineage) = lineage;
         self.settings.state().saved = Some(position);
         self.warn_of_hidden_databases().await;
@@ -241,13 +259,14 @@ impl<'a> Saver<'a> {
     }
 
     async fn export(&self) -> Result<(std::fs::File, u64)> {
-        self.check_size(false).await?;
+        self.check_size(false, false).await?;
+        let keys = self.keys_digest().await;
         let writer = self.writer.clone();
-        on_thread(async move || writer.export().await).await
+        on_thread(async move || writer.export(keys).await).await
     }
 
     /// A save must not take the space that the store needs for writes.
-    async fn check_size(&self, is_periodic: bool) -> Result<()> {
+    async fn check_size(&self, is_periodic: bool, with_aof: bool) -> Result<()> {
         let reports = self.node.group_reports().await;
         let bytes: u64 = reports.iter().map(|report| report.bytes + KEY_OVERHEAD_BYTES * report.keys).sum();
         if is_periodic && bytes > PERIODIC_BYTES_MAX {
@@ -257,8 +276,8 @@ impl<'a> Saver<'a> {
         if self.writer.directory.is_in_memory() {
             return Ok(());
         }
-        // The keys go to a temporary file first.
-        let needed = 2 * bytes + self.node.config.node.storage.disk_free_bytes_min;
+        let copies = if with_aof { 2 } else { 1 };
+        let needed = copies * bytes + self.node.config.node.storage.disk_free_bytes_min;
         match free_bytes(&self.writer.directory.path) {
             Ok(free) if free < needed => {
                 Err(format!("it needs {} of free disk space, but there are {}", HumanBytes(needed), HumanBytes(free)))
@@ -336,6 +355,11 @@ impl<'a> Saver<'a> {
                     "the dump was not updated: {error}. The store is unaffected, but Redis would start with older data"
                 )
             })?;
+        }
+        // Whoever sends a cluster's node `SHUTDOWN SAVE` has stopped the writers.
+        if is_final && is_wanted && has_aof {
+            let files = self.writer.files.clone();
+            on_thread(async move || aof_guard::remove(&files)).await?;
         }
         if is_final && keys.is_some() && (is_wanted || is_unchanged) {
             let writer = self.writer.clone();

@@ -3,20 +3,22 @@
 //! The AOF is a copy of the dump: a file with a preamble and no commands, which every Redis from release 4 loads. It
 //! cannot be a link, because Redis 6 appends to it.
 
+use std::convert::Infallible;
 use std::fs::{self, File};
-use std::io::{self, BufWriter};
 use std::sync::Arc;
 
-use kv_cli_runtime::Progress;
 use kv_client::Builder;
-use kv_core::id::NodeId;
-use kv_import::export::Origin;
-use kv_import::export::rdb::{RdbBody, RdbExport, Version};
-use tokio::sync::{Mutex, RwLock};
+use kv_core::bucket::MemoryPolicy;
+use kv_import::export::dump::Contents;
+use kv_import::export::rdb::{Version, finish_file};
+use kv_node::NodeHandle;
+use kv_redis::persistence::groups;
+use tokio::sync::{Mutex, RwLock, oneshot};
 
+use super::aof_guard;
 use super::files::{self, Files};
 use super::lineage::Lineage;
-use super::output::{Output, Pace, copy};
+use super::output::{self, Output, Pace, copy};
 use super::record::{Fingerprint, KnownFile, Record};
 use crate::redis::directory::Directory;
 use crate::redis::{Result, in_file};
@@ -32,7 +34,7 @@ pub struct Writer {
     pub directory: Arc<Directory>,
     pub files: Files,
     pub client: Builder,
-    pub node: NodeId,
+    pub node: NodeHandle,
     /// The ID of the store.
     pub store: String,
     /// See [`Settings::moves`](kv_redis::persistence::Settings::moves).
@@ -41,24 +43,38 @@ pub struct Writer {
     pub busy: Mutex<()>,
 }
 
+/// What a save knows before it takes its snapshots.
+pub struct Request {
+    /// It must have been read earlier, so that a concurrent write counts as unsaved.
+    pub keys: Option<u64>,
+    pub lineage: Lineage,
+    pub targets: Targets,
+    pub pace: Pace,
+    /// See [`Job::Save`](kv_redis::persistence::Job::Save).
+    pub opening: Option<oneshot::Sender<Infallible>>,
+}
+
 impl Writer {
-    /// `keys` must have been read before the call, so that a concurrent write counts as unsaved. Returns the size.
-    pub async fn save(&self, keys: Option<u64>, lineage: Lineage, targets: Targets, pace: Pace) -> Result<u64> {
+    /// Returns the size.
+    pub async fn save(&self, request: Request) -> Result<u64> {
         let _busy = self.busy.lock().await;
-        let result = self.replace_files(keys, lineage, targets, pace).await;
-        self.files.remove_temporary(targets.aof);
+        let with_aof = request.targets.aof;
+        let result = self.replace_files(request).await;
+        self.files.remove_temporary(with_aof);
         result
     }
 
-    async fn replace_files(&self, keys: Option<u64>, lineage: Lineage, wanted: Targets, pace: Pace) -> Result<u64> {
+    async fn replace_files(&self, request: Request) -> Result<u64> {
+        let Request { keys, lineage, targets: wanted, pace, opening } = request;
         let Files { dump, single_aof, .. } = &self.files;
         let mut record = self.record()?;
+        let contents = self.open(keys.is_some(), pace).await?;
+        drop(opening);
+        let data = keys.map(|keys| Fingerprint::new(keys, &contents.libraries));
         let new_dump = files::temporary(dump);
-        let mut output = Output::create(&new_dump, pace).map_err(in_file(&new_dump))?;
-        let data = Fingerprint::read(keys, &self.client).await?;
-        let mut body = self.encode(&mut record, pace).await?;
-        body.write_file(&mut output).and_then(|()| Output::finish(output)).map_err(in_file(&new_dump))?;
-        drop(body);
+        let file = output::create(&new_dump).map_err(in_file(&new_dump))?;
+        write_dump(contents, &file, pace, &mut record).await.map_err(in_file(&new_dump))?;
+        file.sync_all().map_err(in_file(&new_dump))?;
         let mut targets = if wanted.dump { vec![dump] } else { vec![] };
         if wanted.aof {
             let new_aof = files::temporary(single_aof);
@@ -86,6 +102,7 @@ impl Writer {
         self.files.sync()?;
         if wanted.aof {
             self.files.move_aof_parts_aside()?;
+            aof_guard::refresh(&self.files)?;
         }
 
         // The data counts as saved only now that Redis would load the new files.
@@ -97,34 +114,28 @@ impl Writer {
     }
 
     /// Writes a dump to a file without a name.
-    pub async fn export(&self) -> Result<(File, u64)> {
-        let mut body = self.encode(&mut self.record()?, Pace::Background).await?;
-        let mut write = || -> io::Result<(File, u64)> {
-            let mut output = BufWriter::new(tempfile::tempfile()?);
-            body.write_file(&mut output)?;
-            let file = output.into_inner()?;
-            let length = file.metadata()?.len();
-            Ok((file, length))
-        };
-        write().map_err(in_file(&self.directory.path))
+    pub async fn export(&self, keys: Option<u64>) -> Result<(File, u64)> {
+        let folder = &self.directory.path;
+        let contents = self.open(keys.is_some(), Pace::Background).await?;
+        let file = tempfile::tempfile().map_err(in_file(folder))?;
+        write_dump(contents, &file, Pace::Background, &mut self.record()?).await.map_err(in_file(folder))?;
+        let length = file.metadata().map_err(in_file(folder))?.len();
+        Ok((file, length))
     }
 
-    /// Gives up the version of the previous server once the data needs a newer one.
-    async fn encode(&self, record: &mut Record, pace: Pace) -> Result<RdbBody> {
-        let body = self.encode_as(record.rdb_version.map(Version), pace).await?;
-        if record.rdb_version.take_if(|newest| body.version.0 > *newest).is_some() {
-            log::warn!("the dump now has RDB version {}, which the previous server cannot load", body.version.0);
-        }
-        Ok(body)
-    }
-
-    async fn encode_as(&self, version: Option<Version>, pace: Pace) -> Result<RdbBody> {
+    /// `is_local` tells that the node's own replicas have every acknowledged write.
+    async fn open(&self, is_local: bool, pace: Pace) -> Result<Contents> {
         let client = self.client.clone().connect().await.map_err(|error| error.to_string())?;
-        let export = RdbExport { origin: Origin::Cluster(client), bucket: None, prefix: b"", version };
-        let moves = self.moves.write().await;
-        let resume_moves = Box::new(move || drop(moves));
-        let serving = (pace == Pace::Background).then_some(self.node);
-        export.encode_in_server(serving, resume_moves, &mut Progress::hidden()).await.map_err(|error| error.to_string())
+        let _moves = self.moves.write().await;
+        let mut contents = if is_local {
+            Contents::of_node(&client, || groups(&self.node)).await?
+        } else {
+            Contents::of_cluster(client, (pace == Pace::Background).then_some(self.node.config.node.id)).await?
+        };
+        let view = self.node.ring.load();
+        let databases = view.buckets.databases();
+        contents.cache_limit = databases.maxmemory.filter(|_| databases.maxmemory_policy != MemoryPolicy::Noeviction);
+        Ok(contents)
     }
 
     /// Whether the store has had no write since its last load or save.
@@ -154,6 +165,11 @@ impl Writer {
         Ok(!with_aof || is_copy && !self.files.has_aof_parts()?)
     }
 
+    pub async fn guard_aof(&self) -> Result<()> {
+        let _busy = self.busy.lock().await;
+        aof_guard::place(&self.files, &self.directory)
+    }
+
     /// Call it when no client can write any more.
     pub async fn mark_as_current(&self) -> Result<()> {
         let _busy = self.busy.lock().await;
@@ -180,6 +196,7 @@ impl Writer {
         }
         if with_aof {
             self.files.move_aof_parts_aside()?;
+            aof_guard::refresh(&self.files)?;
         }
         self.files.sync()?;
         record.forget_all_but(&self.files.existing()?);
@@ -211,4 +228,14 @@ impl Writer {
     pub fn record(&self) -> Result<Record> {
         Ok(Record::read(&self.directory)?.unwrap_or_else(|| Record::new(&self.directory)))
     }
+}
+
+/// Gives up the version of the previous server once the data needs a newer one.
+async fn write_dump(contents: Contents, file: &File, pace: Pace, record: &mut Record) -> Result<()> {
+    let output = Output::buffered(file, pace).map_err(|error| error.to_string())?;
+    let version = contents.write(output, record.rdb_version.map(Version)).await?;
+    if record.rdb_version.take_if(|newest| version.0 > *newest).is_some() {
+        log::warn!("the dump now has RDB version {}, which the previous server cannot load", version.0);
+    }
+    finish_file(version, file).map_err(|error| error.to_string())
 }

@@ -1,0 +1,171 @@
+//! Loads a bucket that has one replica past its log, and then imports pages of keys while it gets more replicas.
+//!
+//! Every replica must end with exactly those keys, and a view must keep the keys of its moment.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv::client::Client;
+use kv::core::id::NodeId;
+use kv_core::collection::{AnyContents, Contents};
+use kv_core::shard::Shard;
+use kv_node::NodeHandle;
+use kv_transactions::load::{self, Load};
+use kv_transactions::state::StateBuilder;
+use kv_transactions::view::{ShardView, Value};
+use kv_transactions::{Group, Transactions};
+use kv_wire::client::{ClientRequest, ClientResponse};
+use kv_wire::restore::{EncodedKey, ImportPage};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::time::sleep;
+
+use crate::machine::Machine;
+
+const BUCKET: &str = "loaded";
+const NAMES: usize = 40;
+const PAGES: usize = 4;
+const PAUSE: Duration = Duration::from_millis(200);
+const ATTEMPTS: usize = 150;
+
+#[derive(Clone, PartialEq, Debug)]
+enum Data {
+    String(Bytes),
+    Collection(AnyContents),
+}
+
+type State = BTreeMap<Bytes, (Data, Option<u64>)>;
+
+pub async fn run(client: &Client, nodes: &[NodeId], machines: &[Arc<Machine>], seed: u64) -> Result<(), String> {
+    let rng = &mut StdRng::seed_from_u64(seed ^ 0x6275_6c6b);
+    let machines = Vec::from_iter(machines.iter().filter(|machine| nodes.contains(&machine.config.node.id)));
+    let replicas = client.ring().ring.replication;
+    until("the creation", async || set(client, &[("transactions", "true"), ("n", "1")]).await).await?;
+    let only = until("one replica", async || holders(&machines, 1).await).await?[0];
+    let mut expected = random_keys(rng);
+    let loaded = expected.clone();
+    only.run_job(move |node| Box::pin(fill(node, loaded))).await??;
+    let loaded = expected.clone();
+    let view = only.run_job(|node| Box::pin(async move { view_of(&node) })).await??;
+
+    until("more replicas", async || set(client, &[("n", &replicas.to_string())]).await).await?;
+    for _ in 0..PAGES {
+        let keys = random_keys(rng);
+        until("an import", async || import(client, &keys).await).await?;
+        expected.extend(keys);
+        sleep(rng.random_range(Duration::ZERO..PAUSE)).await;
+    }
+    if read(view)? != loaded {
+        return Err("a view of the loaded bucket has changed".into());
+    }
+    let has_all = async || {
+        for machine in holders(&machines, replicas.into()).await? {
+            let found = machine.run_job(|node| Box::pin(async move { read(view_of(&node)?) })).await??;
+            if found != expected {
+                return Err(format!("{} has other keys", machine.name));
+            }
+        }
+        Ok(())
+    };
+    until("the replicas of the loaded bucket", has_all).await
+}
+
+async fn until<T>(what: &str, attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
+    let mut attempts = 0..ATTEMPTS;
+    loop {
+        match attempt().await {
+            Err(error) => attempts.next().ok_or(format!("{what}: {error}"))?,
+            done => return done,
+        };
+        sleep(PAUSE).await;
+    }
+}
+
+async fn set(client: &Client, properties: &[(&str, &str)]) -> Result<(), String> {
+    client.set_bucket(BUCKET, properties.iter().copied()).await.map(drop).map_err(|error| error.to_string())
+}
+
+/// Fails unless exactly `count` machines have a replica.
+async fn holders<'a>(machines: &[&'a Arc<Machine>], count: usize) -> Result<Vec<&'a Arc<Machine>>, String> {
+    let mut found = vec![];
+    for machine in machines {
+        let has_replica = machine.run_job(|node| Box::pin(async move { view_of(&node).is_ok() })).await?;
+        found.extend(has_replica.then_some(*machine));
+    }
+    if found.len() == count { Ok(found) } else { Err(format!("{} nodes have a replica, not {count}", found.len())) }
+}
+
+/// Some have pages, and some expire long after the run.
+fn random_keys(rng: &mut StdRng) -> State {
+    let mut keys = State::new();
+    for _ in 0..NAMES / 2 {
+        let bytes = Bytes::from(vec![rng.random(); [0, 20, 3000, 9000][rng.random_range(0..4)]]);
+        let data = match rng.random() {
+            true => Data::String(bytes),
+            false => Data::Collection(AnyContents::Plain(Contents::List(vec![bytes; rng.random_range(1..4)]))),
+        };
+        let name = format!("key{}", rng.random_range(0..NAMES));
+        keys.insert(name.into(), (data, rng.random_bool(0.3).then_some(1 << 44)));
+    }
+    keys
+}
+
+fn encode(keys: &State) -> Vec<EncodedKey> {
+    let encode = |(name, (data, expires_ms)): (&Bytes, &(Data, Option<u64>))| {
+        let (value, is_collection) = match data {
+            Data::String(bytes) => (bytes.clone(), false),
+            Data::Collection(contents) => (contents.to_collection().unwrap().encode(), true),
+        };
+        EncodedKey { name: name.clone(), value, is_collection, expires_ms: *expires_ms }
+    };
+    keys.iter().map(encode).collect()
+}
+
+fn group_of(node: &NodeHandle) -> Result<Arc<Group>, String> {
+    let group = Transactions::of(node).and_then(|all| all.group(BUCKET.as_bytes(), Shard::ONLY));
+    group.map_err(|failure| failure.to_string())
+}
+
+async fn fill(node: NodeHandle, keys: State) -> Result<(), String> {
+    let load = until("the start of a load", async || Load::begin(group_of(&node)?).await).await?;
+    let mut builder = StateBuilder::new(BUCKET.into(), node.ring.load().ring.partitions(), 0, 1);
+    let mut entries = BTreeMap::new();
+    for key in encode(&keys) {
+        let sink = &mut |key: &[u8], value: &[u8]| {
+            entries.insert(load.engine_key(key), Bytes::copy_from_slice(value));
+            Ok(())
+        };
+        builder.add(key, sink).map_err(|error| error.to_string())?;
+    }
+    load.store(&mut entries.into_iter()).map_err(|error| error.to_string())?;
+    load.install(builder.loaded).await?;
+    load::finish(&group_of(&node)?).await
+}
+
+async fn import(client: &Client, keys: &State) -> Result<(), String> {
+    let page = ImportPage { bucket: BUCKET.into(), replaces: true, keys: encode(keys) };
+    match client.request(None, ClientRequest::Import(page)).await {
+        Ok(ClientResponse::Restored(written)) if written.0.len() == keys.len() => Ok(()),
+        other => Err(format!("{other:?}")),
+    }
+}
+
+fn view_of(node: &NodeHandle) -> Result<ShardView, String> {
+    ShardView::of_all(&[group_of(node)?]).map(|mut views| views.remove(0))
+}
+
+fn read(view: ShardView) -> Result<State, String> {
+    let reader = view.into_reader();
+    let keys = reader.keys(0).map(|key| {
+        let key = key?;
+        let data = match key.value {
+            Value::String(bytes) => Data::String(bytes),
+            Value::Collection(collection) => Data::Collection(AnyContents::of(&collection, 0)?),
+            Value::Paged(paged) => Data::Collection(AnyContents::of(&paged.open()?, 0)?),
+        };
+        Ok((key.name, (data, key.expires_ms)))
+    });
+    keys.collect::<kv_core::collection::PageResult<_>>().map_err(|error| error.to_string())
+}
