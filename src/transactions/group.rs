@@ -133,16 +133,15 @@ impl Group {
     }
 
     /// Runs `writes` in the [replay mode](crate::state::ReplayMode). If their log entry may fit in no message, this
-    /// waits until it is purged. Otherwise Raft would send it to a replica that joins soon, and never succeed.
+    /// purges the log. Otherwise Raft would send it to a replica that joins soon, and never succeed.
     pub async fn keep_replicable<T>(&self, writes: impl Future<Output = T>) -> T {
         let log_bytes = || self.replica().map_or(0, |replica| replica.machine.layers.lock().proposed_log_bytes());
         let before = log_bytes();
         let result = writes.await;
-        if log_bytes() > before + self.settings.bytes_max as u64 {
-            let last = self.replica().and_then(|replica| Some(replica.log.last()?.index));
-            while self.replica().is_some_and(|replica| replica.log.purged() < last && !replica.storage.is_blocked()) {
-                tokio::time::sleep(HEARTBEAT_INTERVAL).await;
-            }
+        if log_bytes() > before + self.settings.bytes_max as u64
+            && let Some(replica) = self.replica()
+        {
+            replica.purge_all().await;
         }
         result
     }
