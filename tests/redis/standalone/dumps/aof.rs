@@ -88,6 +88,17 @@ async fn a_corrupt_tail_is_left_out_up_to_the_configured_size() {
 }
 
 #[tokio::test]
+async fn a_deleted_entry_stays_pending_until_it_is_claimed_again() {
+    let mut server = Server::new();
+    let claim = |id: &str| format!("XCLAIM s g c 0 {id} TIME 5 RETRYCOUNT 2 JUSTID FORCE");
+    let claims = ["1-0", "2-0", "2-0"].map(claim).join("; ");
+    fs::write(server.path("appendonly.aof"), commands(&format!("XADD s 3 a b; XGROUP CREATE s g 3; {claims}")))
+        .unwrap();
+    let mut redis = server.start(AOF).await;
+    redis.expect(&format!("{}; XPENDING s g", claim("2-0")), "[1, 1-0, 1-0, [[c, 1]]]").await;
+}
+
+#[tokio::test]
 async fn an_idempotent_message_is_added_once() {
     let mut server = Server::new();
     // A message expires by the time in its entry's ID.

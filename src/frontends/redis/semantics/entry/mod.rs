@@ -153,6 +153,11 @@ impl<'a> Entry<'a> {
         self.setting.now_ms
     }
 
+    /// Whether the command comes from an AOF.
+    pub fn is_replayed(&self) -> bool {
+        self.expired_until_ms < self.now_ms()
+    }
+
     /// The newest record, for commands that siblings do not disturb.
     pub fn peek(&self) -> CommandResult<Option<&Record>> {
         match &self.state {

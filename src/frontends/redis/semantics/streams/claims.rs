@@ -93,6 +93,7 @@ struct Claim {
     delivered_ms: Option<u64>,
     deliveries: Option<u64>,
     is_forced: bool,
+    is_replayed: bool,
     wants_only_ids: bool,
     /// Set once it has been seen, with whether that created it.
     consumer: Option<(Consumer, bool)>,
@@ -102,7 +103,8 @@ struct Claim {
 
 impl Claim {
     fn new(name: &Bytes, entry: &Entry) -> CommandResult<Claim> {
-        entry.check_stream_name(name).map(|()| Claim { name: name.clone(), now_ms: entry.now_ms(), ..Claim::default() })
+        entry.check_stream_name(name)?;
+        Ok(Claim { name: name.clone(), now_ms: entry.now_ms(), is_replayed: entry.is_replayed(), ..Claim::default() })
     }
 
     /// The options of `XCLAIM`. Returns `LASTID`.
@@ -126,9 +128,14 @@ impl Claim {
     }
 
     fn attempt(&mut self, stream: &mut Collection, group: &Group, id: StreamId) -> CommandResult<()> {
-        let Some(found) = stream.entries(id..=id, End::Front, 1)?.pop() else {
-            self.deleted.extend(stream.remove_pending(group, id)?.then(|| ids::reply(id)));
-            return Ok(());
+        let found = match stream.entries(id..=id, End::Front, 1)?.pop() {
+            Some(found) => found,
+            // A rewritten AOF restores each pending entry with a forced claim, even if the stream has deleted it.
+            None if self.is_replayed && self.is_forced && stream.find_pending(group, id)?.is_none() => (id, vec![]),
+            None => {
+                self.deleted.extend(stream.remove_pending(group, id)?.then(|| ids::reply(id)));
+                return Ok(());
+            }
         };
         let deliveries = match stream.find_pending(group, id)? {
             Some(pending) if idle_ms(&pending, self.now_ms) >= self.idle_ms_min => pending.deliveries,
