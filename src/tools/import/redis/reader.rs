@@ -1,5 +1,6 @@
 //! A connection to a Redis server that keeps checking whether the server is still usable.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use kv_cli_runtime::CliError;
@@ -23,8 +24,8 @@ pub struct Scan {
 
 pub struct Reader {
     pub server: Server,
-    /// `None` until the server has been asked.
-    pub may_have_field_ttls: Option<bool>,
+    /// For each command that has been tried.
+    pub has_ttl_command: BTreeMap<&'static str, bool>,
     /// The server's state before the import.
     pub initial: Info,
     /// Its last state that passed [`Reader::check`].
@@ -47,7 +48,7 @@ impl Reader {
         server.run_id = info.run_id();
         Ok(Reader {
             server,
-            may_have_field_ttls: None,
+            has_ttl_command: BTreeMap::new(),
             budget: Budget::of(&info),
             initial: info.clone(),
             latest: info,
