@@ -132,20 +132,6 @@ impl Group {
         self.host.serving_spec_in(&self.host.node().ring.load()).is_none()
     }
 
-    /// Runs `writes` in the [replay mode](crate::state::ReplayMode). If their log entry may fit in no message, this
-    /// purges the log. Otherwise Raft would send it to a replica that joins soon, and never succeed.
-    pub async fn keep_replicable<T>(&self, writes: impl Future<Output = T>) -> T {
-        let log_bytes = || self.replica().map_or(0, |replica| replica.machine.layers.lock().proposed_log_bytes());
-        let before = log_bytes();
-        let result = writes.await;
-        if log_bytes() > before + self.settings.bytes_max as u64
-            && let Some(replica) = self.replica()
-        {
-            replica.purge_all().await;
-        }
-        result
-    }
-
     /// A closed group can still answer retries until then.
     pub(crate) fn is_removed(&self) -> bool {
         self.host.spec_in(&self.host.node().ring.load()).is_none()

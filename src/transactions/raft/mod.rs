@@ -216,20 +216,6 @@ impl RaftReplica {
         }
     }
 
-    /// Truncates the whole log, unless the disk fails. The group must have no other replica, and no reader of its log.
-    pub async fn purge_all(&self) {
-        let last = self.log.last().map(|last| last.index);
-        while self.log.purged() < last && !self.storage.is_blocked() && !self.storage.is_closed() {
-            // The usual checkpoint is paced to spare requests, and would take far longer.
-            let is_covered = self.machine.checkpointed().map(|(covered, _)| covered.index) >= last;
-            if !is_covered && snapshot::Snapshot::take(&self.machine).await.is_err() {
-                return;
-            }
-            self.purge(last).await;
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
-
     /// Answers the messages that reads depend on. They need neither the disk nor Raft's task.
     pub fn try_handle(&self, message: &RaftMessage) -> Option<Response> {
         match message {

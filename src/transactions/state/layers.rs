@@ -169,11 +169,6 @@ impl Layers {
         self.header
     }
 
-    /// On the leader, it includes the batches that are not applied yet.
-    pub fn proposed_log_bytes(&self) -> u64 {
-        self.speculation.header.log_bytes.max(self.header.log_bytes)
-    }
-
     /// What calls for a checkpoint: the memory of the committed layer, or the log that a restart would replay.
     pub fn committed_bytes(&self) -> usize {
         let log_divisor = if self.has_hot_values() { HOT_LOG_DIVISOR } else { 1 };

@@ -2,7 +2,7 @@
 //!
 //! Nothing expires, because a later command may extend a TTL that has passed by now. The clock itself runs as usual,
 //! for relative TTLs and the times in streams. And Redis has run each command without limits, so those of a transaction
-//! are raised. The log may then have entries that fit in no message; see [`crate::Group::keep_replicable`].
+//! are raised. The log may then have entries that fit in no message, until [`crate::load::finish`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -44,7 +44,7 @@ pub async fn replay(node: &NodeHandle, database: u32, commands: &[Vec<Bytes>]) -
     while let Some(start) = starts.get(replies.len()) {
         let request = LeaderRequest::new(Language::Redis, Bytes::new(), steps.slice(start..));
         let submission = Submission { request, kind: Kind::Write, options, deadline, interrupt: None };
-        let answer = group.keep_replicable(slot.submit(submission)).await?;
+        let answer = slot.submit(submission).await?;
         if answer.resend.is_some() {
             return Err(Failure::Invalid("a script calls a command that needs a client".into()));
         }
