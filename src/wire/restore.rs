@@ -15,7 +15,7 @@ pub struct RestorePage {
     pub objects: Vec<(Key, Bytes)>,
 }
 
-/// Only for a transactional bucket.
+/// An ordinary bucket takes only the keys that it lacks, and only with `replaces`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ImportPage {
     pub bucket: Bytes,

@@ -411,7 +411,7 @@ impl Machine {
         *lock(&self.life) = Life { nookeeper, restart: Some(restart), jobs: Some(jobs), trouble, ..Life::default() };
         let run_jobs = async {
             while let Some(job) = queued.recv().await {
-                job(server.node.clone()).await;
+                job(server.node.handle.clone()).await;
             }
             std::future::pending::<Infallible>().await
         };

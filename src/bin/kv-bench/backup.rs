@@ -35,6 +35,9 @@ pub struct Backup {
     /// Measurements per step; the median is reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
+    /// Make the bucket transactional
+    #[arg(long)]
+    transactions: bool,
     /// Directory with the kv-server and kv-cli to measure [default: that of kv-bench]
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
@@ -65,7 +68,7 @@ impl Backup {
         let programs = self.programs.map_or_else(|| Ok(std::env::current_exe()?.with_file_name("")), absolute);
         let programs = programs.map_err(BenchError::io("locate the programs"))?;
         let start = async |below: &Path| {
-            let mut nodes = Nodes::start_program(programs.join("kv-server"), below)?;
+            let mut nodes = Nodes::start_program(programs.join("kv-server"), self.transactions, below)?;
             nodes.wait_until_ready().await.map(|()| nodes)
         };
         let mib = |path: &Path| machine::disk_usage(path).map(|bytes| bytes / f64::from(1 << 20));

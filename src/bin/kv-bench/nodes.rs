@@ -165,8 +165,9 @@ impl Nodes {
         Nodes { server: server.unwrap_or(nodes.server), uses_callgrind: true, ..nodes }.spawn_all()
     }
 
-    pub fn start_program(server: PathBuf, below: &Path) -> Result<Nodes, BenchError> {
-        Nodes { server, ..Nodes::prepare(setup(Sync::Always), Some(below))? }.spawn_all()
+    pub fn start_program(server: PathBuf, is_transactional: bool, below: &Path) -> Result<Nodes, BenchError> {
+        let buckets = if is_transactional { "[buckets.default]\ntransactions = true\n" } else { "" };
+        Nodes { server, ..Nodes::prepare(Setup { buckets, ..setup(Sync::Always) }, Some(below))? }.spawn_all()
     }
 
     fn prepare(setup: Setup, below: Option<&Path>) -> Result<Nodes, BenchError> {

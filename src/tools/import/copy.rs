@@ -2,6 +2,7 @@
 //! again is safe.
 
 use std::io::{self, IsTerminal};
+use std::iter;
 use std::time::{Duration, Instant};
 
 use kv_admin::buckets::is_empty;
@@ -84,23 +85,18 @@ pub fn copy<'a>(
                     }
                 }
                 Some(done) = scheduler.next() => {
-                    let (entry, result) = done?;
-                    report.done(&entry.key, result, progress);
-                    progress.count_key();
+                    for (entry, result) in iter::once(done?).chain(iter::from_fn(|| scheduler.next_finished())) {
+                        report.done(&entry.key, result, progress);
+                        progress.count_key();
+                    }
                     is_reading &= !report.tally.should_stop();
                 }
                 next = scanned.next(), if is_reading && scheduler.has_room() => match next {
-                    Ok(Some((key, Found::Value(value)))) => {
-                        progress.count_bytes(value.data.bytes() as u64);
-                        let bytes = value.data.memory();
-                        scheduler.begin(Entry { line: 0, key, values: vec![value] }, bytes);
-                    }
-                    Ok(Some((key, found))) => {
-                        match found {
-                            Found::Skipped(reason) => report.fail(&key, &reason, Exit::Usage, progress),
-                            _ => report.tally.expired += 1,
+                    Ok(mut next @ Some(_)) => {
+                        while let Some((key, found)) = next {
+                            report.begin(key, found, scheduler, progress);
+                            next = if scheduler.has_room() { scanned.next_in_batch() } else { None };
                         }
-                        progress.count_key();
                     }
                     ended => {
                         is_reading = false;
@@ -125,6 +121,19 @@ pub fn failure_json(key: &Key, reason: &str) -> serde_json::Value {
 }
 
 impl CopyReport {
+    fn begin(&mut self, key: Key, found: Found, scheduler: &mut Scheduler, progress: &mut Progress) {
+        match found {
+            Found::Value(value) => {
+                progress.count_bytes(value.data.bytes() as u64);
+                let bytes = value.data.memory();
+                return scheduler.begin(Entry { line: 0, key, values: vec![value] }, bytes);
+            }
+            Found::Skipped(reason) => self.fail(&key, &reason, Exit::Usage, progress),
+            Found::Gone => self.tally.expired += 1,
+        }
+        progress.count_key();
+    }
+
     fn done(&mut self, key: &Key, result: Result<Outcome, ClientError>, progress: &Progress) {
         match result {
             Ok(outcome) => self.tally.record(outcome),

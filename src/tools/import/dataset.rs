@@ -20,6 +20,7 @@ use crate::redis::info::Info;
 /// How far the reader may be ahead. One batch is always allowed.
 const AHEAD_BYTES: usize = 8 << 20;
 const AHEAD_BATCHES: usize = 16;
+const WINDOW_BYTES: usize = 32 << 20;
 const BATCH_KEYS: usize = 128;
 const BATCH_BYTES: usize = 256 << 10;
 
@@ -108,6 +109,31 @@ impl Libraries {
     }
 }
 
+/// Orders the keys by their partitions within each window, so that a page of keys concerns few of them.
+pub fn by_partition(read: ReadKeys, partitions: u32) -> ReadKeys {
+    Box::new(move |emit: Emit| {
+        let mut window = Vec::from_iter((0..partitions).map(|_| vec![]));
+        let mut bytes = 0;
+        let mut emit_all = |window: &mut [Vec<(Key, Found)>]| {
+            window.iter_mut().flat_map(std::mem::take).all(|(key, found)| emit(key, found))
+        };
+        let mut is_wanted = true;
+        let result = read(&mut |key, found| {
+            bytes += size_of::<(Key, Found)>() + key.name.len() + found.memory();
+            window[usize::from(key.token().partition(partitions).0)].push((key, found));
+            if bytes >= WINDOW_BYTES {
+                bytes = 0;
+                is_wanted = emit_all(&mut window);
+            }
+            is_wanted
+        });
+        if is_wanted {
+            emit_all(&mut window);
+        }
+        result
+    })
+}
+
 impl Keys {
     pub fn spawn(read: ReadKeys) -> Result<Keys, CliError> {
         let (sender, batches) = mpsc::channel(AHEAD_BATCHES);
@@ -132,10 +158,15 @@ impl Keys {
         Ok(Keys { batches, current: None, reader: Some(reader) })
     }
 
+    /// The next key, if it has arrived with the previous one.
+    pub fn next_in_batch(&mut self) -> Option<(Key, Found)> {
+        self.current.as_mut().and_then(|(keys, _)| keys.next())
+    }
+
     /// Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<(Key, Found)>, CliError> {
         loop {
-            if let Some(next) = self.current.as_mut().and_then(|(keys, _)| keys.next()) {
+            if let Some(next) = self.next_in_batch() {
                 return Ok(Some(next));
             }
             self.current = None;

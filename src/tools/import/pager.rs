@@ -1,4 +1,4 @@
-//! Collects the small keys of a transactional bucket into pages, which cost the cluster a fraction of single writes.
+//! Collects the small keys into pages, which cost the cluster a fraction of single writes.
 
 use bytes::Bytes;
 use kv_admin::buckets::transactional;
@@ -20,7 +20,6 @@ pub struct SentPage<J> {
 
 /// `J` stands for the write of a key.
 pub struct Pager<J> {
-    /// The last bucket that was found to be transactional.
     bucket: Bytes,
     keys: Vec<EncodedKey>,
     jobs: Vec<J>,
@@ -35,8 +34,8 @@ impl<J> Default for Pager<J> {
 }
 
 impl<J> Pager<J> {
-    /// `None` if the entry needs a request of its own.
-    pub fn encode(&mut self, client: &Client, entry: &Entry) -> Option<EncodedKey> {
+    /// `None` if the entry needs a request of its own. An ordinary bucket takes only new keys in pages.
+    pub fn encode(&mut self, client: &Client, entry: &Entry, is_new: bool) -> Option<EncodedKey> {
         if self.keys_to_skip > 0 {
             self.keys_to_skip -= 1;
             return None;
@@ -45,8 +44,9 @@ impl<J> Pager<J> {
         else {
             return None;
         };
-        let is_transactional = || entry.key.bucket == self.bucket || transactional(client, &entry.key.bucket).is_some();
-        if value.data.bytes() > OBJECT_BYTES_MAX || !is_transactional() {
+        let bucket = &entry.key.bucket;
+        let takes_pages = || is_new || *bucket == self.bucket || transactional(client, bucket).is_some();
+        if value.data.bytes() > OBJECT_BYTES_MAX || !takes_pages() {
             return None;
         }
         value.encode(entry.key.name.clone()).ok()

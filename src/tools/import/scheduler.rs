@@ -109,6 +109,16 @@ impl Scheduler {
                 Err(error) => return Some(Err(error.into())),
             }
         };
+        Some(Ok(self.end(job, result)))
+    }
+
+    /// Like [`Scheduler::next`], if that need not wait.
+    pub fn next_finished(&mut self) -> Option<(Entry, Result<Outcome, ClientError>)> {
+        let (job, result) = self.answered.pop_front()?;
+        Some(self.end(job, result))
+    }
+
+    fn end(&mut self, job: Job, result: Result<Outcome, ClientError>) -> (Entry, Result<Outcome, ClientError>) {
         self.in_flight.end(job.bytes, job.sent, Instant::now());
         if let Ok(Outcome::Written(_)) = result {
             self.evictions.on_write(&job.entry.key.bucket);
@@ -116,18 +126,18 @@ impl Scheduler {
         self.begun.remove(&(job.entry.line, job.number));
         let token = job.entry.key.token();
         match self.queues.get_mut(&token).and_then(VecDeque::pop_front) {
-            Some(next) => self.send(next),
+            Some(next) => self.send(Job { sent: Instant::now(), ..next }),
             None => drop(self.queues.remove(&token)),
         }
-        Some(Ok((job.entry, result)))
+        (job.entry, result)
     }
 
-    fn send(&mut self, mut job: Job) {
-        job.sent = Instant::now();
+    fn send(&mut self, job: Job) {
         // The keys that a page leaves over get a second attempt.
         let may_page = !self.options.is_single_attempt;
-        let Some(key) = may_page.then(|| self.pager.encode(&self.client, &job.entry)).flatten() else {
-            return self.send_alone(job);
+        let is_new = self.empty_buckets.contains(&job.entry.key.bucket);
+        let Some(key) = may_page.then(|| self.pager.encode(&self.client, &job.entry, is_new)).flatten() else {
+            return self.send_alone(job, is_new);
         };
         if !self.pager.has_room_for(&job.entry.key.bucket) {
             self.send_page();
@@ -146,13 +156,13 @@ impl Scheduler {
             if is_written {
                 self.answered.push_back((job, Ok(Outcome::Written(1))));
             } else {
-                self.send_alone(job);
+                // Some replicas may have the key by now.
+                self.send_alone(job, false);
             }
         }
     }
 
-    fn send_alone(&mut self, job: Job) {
-        let is_new = self.empty_buckets.contains(&job.entry.key.bucket);
+    fn send_alone(&mut self, job: Job, is_new: bool) {
         let client = self.client.clone();
         let options = WriteOptions { is_new, ..self.options };
         self.running.spawn(async move {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv::client::Client;
+use kv::client::{Client, QuorumSize, TypedValue};
 use kv::core::id::NodeId;
 use kv_core::collection::{AnyContents, Contents};
 use kv_core::shard::Shard;
@@ -25,6 +25,7 @@ use tokio::time::sleep;
 use crate::machine::Machine;
 
 const BUCKET: &str = "loaded";
+const ORDINARY: &str = "imported";
 const NAMES: usize = 40;
 const PAGES: usize = 4;
 const PAUSE: Duration = Duration::from_millis(200);
@@ -69,7 +70,28 @@ pub async fn run(client: &Client, nodes: &[NodeId], machines: &[Arc<Machine>], s
         }
         Ok(())
     };
-    until("the replicas of the loaded bucket", has_all).await
+    until("the replicas of the loaded bucket", has_all).await?;
+    import_ordinary(client, random_keys(rng)).await
+}
+
+/// Every primary must have the keys that the page has written, and a second page must leave them alone.
+async fn import_ordinary(client: &Client, keys: State) -> Result<(), String> {
+    let written = send_page(client, ORDINARY, &keys).await?;
+    let mut changed = keys.clone();
+    changed.values_mut().for_each(|(data, _)| *data = Data::String("changed".into()));
+    let repeated = send_page(client, ORDINARY, &changed).await?;
+    for (name, (data, _)) in written.iter().filter_map(|position| keys.iter().nth(*position)) {
+        let read = client.get(name).bucket(ORDINARY).r(QuorumSize::Count(1)).typed().await;
+        let found = match &read.map_err(|error| error.to_string())?.values[..] {
+            [TypedValue::String(value)] => Data::String(value.bytes.clone()),
+            [TypedValue::Collection { contents: Some(contents), .. }] => Data::Collection(contents.clone()),
+            other => return Err(format!("an imported key has {} values", other.len())),
+        };
+        if found != *data || repeated.iter().any(|position| written.contains(position)) {
+            return Err("an imported key has changed".into());
+        }
+    }
+    Ok(())
 }
 
 async fn until<T>(what: &str, attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
@@ -145,9 +167,14 @@ async fn fill(node: NodeHandle, keys: State) -> Result<(), String> {
 }
 
 async fn import(client: &Client, keys: &State) -> Result<(), String> {
-    let page = ImportPage { bucket: BUCKET.into(), replaces: true, keys: encode(keys) };
+    let written = send_page(client, BUCKET, keys).await?.len();
+    if written == keys.len() { Ok(()) } else { Err(format!("it has written only {written} keys")) }
+}
+
+async fn send_page(client: &Client, bucket: &'static str, keys: &State) -> Result<Vec<usize>, String> {
+    let page = ImportPage { bucket: bucket.into(), replaces: true, keys: encode(keys) };
     match client.request(None, ClientRequest::Import(page)).await {
-        Ok(ClientResponse::Restored(written)) if written.0.len() == keys.len() => Ok(()),
+        Ok(ClientResponse::Restored(written)) => Ok(written.0),
         other => Err(format!("{other:?}")),
     }
 }

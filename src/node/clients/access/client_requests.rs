@@ -7,7 +7,7 @@ use kv_core::request::Failure;
 use kv_wire::capabilities::Capabilities;
 use kv_wire::client::{BackupCommand, ClientRequest, ClientResponse};
 use kv_wire::resharding::{ReshardCommand, ReshardReport};
-use kv_wire::restore::{Restored, check_page_size};
+use kv_wire::restore::check_page_size;
 
 use super::Caller;
 use super::requests::{ADMIN, WATCH};
@@ -155,9 +155,7 @@ impl NodeHandle {
                     caller.restores();
                     Ok(ClientResponse::Restored(self.restore_page(page).await))
                 }
-                ClientRequest::Import(page) => {
-                    Ok(ClientResponse::Restored(Restored(self.redis.groups.get()?.import(page).await)))
-                }
+                ClientRequest::Import(page) => self.import_page(page).await.map(ClientResponse::Restored),
             }
         })
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use kv_cli_runtime::{CliError, Exit, Interrupt, MAX_IN_FLIGHT, Progress, note, quoted};
 use kv_client::Client;
-use kv_import::dataset::{Keys, Overview};
+use kv_import::dataset::{Keys, Overview, by_partition};
 use kv_import::follow::guard::Consent;
 use kv_import::mapping::Mapping;
 use kv_import::redis::server::{Endpoint, TlsFiles, is_url};
@@ -184,7 +184,8 @@ impl Import {
             None => redis::open(self.topology(&connection).await?)?,
         };
         let client = connect(&connection).await?;
-        let keys = Keys::spawn(read)?;
+        let writes = !self.check && !self.verify;
+        let keys = Keys::spawn(if writes { by_partition(read, client.ring().ring.partitions()) } else { read })?;
         if self.check {
             check::check(overview, keys, &client, &connection.as_arguments(None), output).await
         } else if self.verify {
