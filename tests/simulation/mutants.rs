@@ -81,13 +81,9 @@ const INDEXES: &[Mutant] =
 
 const SHARED_PAGES: &[Mutant] = &[Mutant::KeepChangesOfFailedStep, Mutant::SkipDirectWrite];
 
-const UNDO: &[Mutant] = &[
-    Mutant::LatestByClock,
-    Mutant::AcceptRepeatedTime,
-    Mutant::SplitFlushAll,
-    Mutant::RewindBlindly,
-    Mutant::KeepLogAfterLoad,
-];
+const UNDO: &[Mutant] =
+    &[Mutant::LatestByClock, Mutant::AcceptRepeatedTime, Mutant::SplitFlushAll, Mutant::RewindBlindly];
+const BULK: &[Mutant] = &[Mutant::KeepLogAfterLoad];
 const ARCHIVE: &[Mutant] = &[Mutant::HideArchiveGap, Mutant::ArchiveUncommittedBatch];
 
 const RESHARDING: &[Mutant] =
@@ -106,6 +102,7 @@ fn is_explored(mutant: &Mutant) -> bool {
         SHARED_PAGES,
         ARCHIVE,
         UNDO,
+        BULK,
         RESHARDING,
     ]
     .concat()
@@ -265,6 +262,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         Mutant::ForgetNewerShards => Plan::undone_resharding(44 * seed + 10_061),
         _ if RESHARDING.contains(&mutant) => Plan::resharding(seed),
         _ if UNDO.contains(&mutant) => Plan::undo(seed),
+        _ if BULK.contains(&mutant) => Plan::bulk_load(seed),
         _ if ARCHIVE.contains(&mutant) => {
             let mut plan = Plan { has_lasting_faults: false, ..Plan::explore(20 * seed + 8) }.with_archive();
             plan.set_faults(&[Kind::BucketLeader(LeaderFault::Isolate)]);
@@ -691,6 +689,11 @@ fn exploration_catches_the_mutants_of_resharding() {
 #[test]
 fn exploration_catches_the_mutants_of_undoing() {
     check_all(|mutant| UNDO.contains(mutant));
+}
+
+#[test]
+fn exploration_catches_a_log_that_lacks_the_loaded_keys() {
+    check_all(|mutant| BULK.contains(mutant));
 }
 
 #[test]

@@ -86,6 +86,8 @@ pub struct Plan {
     pub has_archive: bool,
     /// Whether [`crate::explore::undo`] follows the workloads, in place of lasting faults.
     pub has_undo: bool,
+    /// Likewise for [`crate::explore::bulk`].
+    pub has_bulk_load: bool,
     pub has_resharding: bool,
 }
 
@@ -170,6 +172,7 @@ impl Plan {
             has_shared_pages: false,
             has_archive: false,
             has_undo: false,
+            has_bulk_load: false,
             has_resharding: false,
         }
     }

@@ -22,7 +22,7 @@ use crate::explore::archive::Archive;
 use crate::explore::census::Census;
 use crate::explore::recovery::Recovery;
 use crate::explore::resharding::Resharder;
-use crate::explore::undo;
+use crate::explore::{bulk, undo};
 use crate::explore::{cluster_clients, databases, durability, indexes, large_values, lasting, moves, shared_pages};
 use crate::judge::{judge, wait_until_whole};
 use crate::machine::Machine;
@@ -353,7 +353,7 @@ fn play(
         step(sim, cluster)?;
     }
     cluster.record_registry();
-    if plan.has_lasting_faults || plan.has_undo {
+    if plan.has_lasting_faults || plan.has_undo || plan.has_bulk_load {
         stage.verdict.take().transpose()?;
         stage.phase.send_replace(Phase::Lasting);
         while stage.verdict.borrow().is_none() {
@@ -415,6 +415,8 @@ async fn judging(stage: Rc<Stage>, machines: Vec<Arc<Machine>>) -> turmoil::Resu
     let verdict = if stage.plan.has_undo {
         let nodes = (1..=stage.plan.node_count()).map(NodeId).filter(|node| !stage.desk.dead.borrow().contains(node));
         undo::run(&client, &Vec::from_iter(nodes), &machines, &stage.recorder, stage.plan.seed).await
+    } else if stage.plan.has_bulk_load {
+        bulk::run(&client, &machines, &stage.recorder, stage.plan.seed).await
     } else {
         lasting::run(&client, &stage.recorder, &machines, stage.plan.seed).await
     };

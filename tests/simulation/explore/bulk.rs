@@ -1,31 +1,37 @@
-//! Loads a bucket that has one replica past its log, and then imports pages of keys while it gets more replicas.
+//! Loads the only replica of a bucket without using its log, and imports pages of keys while replicas are added.
 //!
-//! Every replica must end with exactly those keys, and a view must keep the keys of its moment.
+//! Every replica must end with exactly those keys, also after a restart, and a view must keep the keys of its moment.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU8;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv::client::{Client, QuorumSize, TypedValue};
-use kv::core::id::NodeId;
+use kv::client::{Client, ClientError, QuorumSize, TypedValue};
 use kv_core::collection::{AnyContents, Contents};
+use kv_core::ring::change::Action;
 use kv_core::shard::Shard;
 use kv_node::NodeHandle;
 use kv_transactions::load::{self, Load};
 use kv_transactions::state::StateBuilder;
 use kv_transactions::view::{ShardView, Value};
 use kv_transactions::{Group, Transactions};
+use kv_wire::change::ChangeRequest;
 use kv_wire::client::{ClientRequest, ClientResponse};
+use kv_wire::history::{HistoryCommand, HistoryRequest};
 use kv_wire::restore::{EncodedKey, ImportPage};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
 
 use crate::machine::Machine;
+use crate::operator;
+use crate::recorder::Recorder;
 
 const BUCKET: &str = "loaded";
 const ORDINARY: &str = "imported";
+const REPLICAS: NonZeroU8 = NonZeroU8::new(3).unwrap();
 const NAMES: usize = 40;
 const PAGES: usize = 4;
 const PAUSE: Duration = Duration::from_millis(200);
@@ -39,19 +45,19 @@ enum Data {
 
 type State = BTreeMap<Bytes, (Data, Option<u64>)>;
 
-pub async fn run(client: &Client, nodes: &[NodeId], machines: &[Arc<Machine>], seed: u64) -> Result<(), String> {
+pub async fn run(client: &Client, machines: &[Arc<Machine>], recorder: &Recorder, seed: u64) -> Result<(), String> {
+    recorder.close();
     let rng = &mut StdRng::seed_from_u64(seed ^ 0x6275_6c6b);
-    let machines = Vec::from_iter(machines.iter().filter(|machine| nodes.contains(&machine.config.node.id)));
-    let replicas = client.ring().ring.replication;
-    until("the creation", async || set(client, &[("transactions", "true"), ("n", "1")]).await).await?;
-    let only = until("one replica", async || holders(&machines, 1).await).await?[0];
+    until("the creation", async || create(client).await).await?;
+    let only = until("one replica", async || holders(machines, 1).await).await?[0];
+    until("the retention of the log", async || keep_log(client, only).await).await?;
     let mut expected = random_keys(rng);
     let loaded = expected.clone();
     only.run_job(move |node| Box::pin(fill(node, loaded))).await??;
     let loaded = expected.clone();
     let view = only.run_job(|node| Box::pin(async move { view_of(&node) })).await??;
 
-    until("more replicas", async || set(client, &[("n", &replicas.to_string())]).await).await?;
+    until("more replicas", async || add_replicas(client).await.map_err(|error| error.to_string())).await?;
     for _ in 0..PAGES {
         let keys = random_keys(rng);
         until("an import", async || import(client, &keys).await).await?;
@@ -61,8 +67,10 @@ pub async fn run(client: &Client, nodes: &[NodeId], machines: &[Arc<Machine>], s
     if read(view)? != loaded {
         return Err("a view of the loaded bucket has changed".into());
     }
+    machines[rng.random_range(0..machines.len())].request_restart(PAUSE);
+    sleep(PAUSE).await;
     let has_all = async || {
-        for machine in holders(&machines, replicas.into()).await? {
+        for machine in holders(machines, REPLICAS.get().into()).await? {
             let found = machine.run_job(|node| Box::pin(async move { read(view_of(&node)?) })).await??;
             if found != expected {
                 return Err(format!("{} has other keys", machine.name));
@@ -105,16 +113,31 @@ async fn until<T>(what: &str, attempt: impl AsyncFn() -> Result<T, String>) -> R
     }
 }
 
-async fn set(client: &Client, properties: &[(&str, &str)]) -> Result<(), String> {
-    client.set_bucket(BUCKET, properties.iter().copied()).await.map(drop).map_err(|error| error.to_string())
+async fn create(client: &Client) -> Result<(), String> {
+    client.set_bucket(BUCKET, [("transactions", "true")]).await.map(drop).map_err(|error| error.to_string())
+}
+
+/// As an archiver does. Otherwise the leader would truncate the log whether or not the load does.
+async fn keep_log(client: &Client, machine: &Machine) -> Result<(), String> {
+    let cluster = machine.run_job(|node| Box::pin(async move { node.cluster })).await?;
+    let command = HistoryCommand::KeepLog { bytes: 1 << 30 };
+    let request = ClientRequest::History(HistoryRequest { cluster, command }.into());
+    client.request(Some(machine.config.node.id), request).await.map(drop).map_err(|error| error.to_string())
+}
+
+async fn add_replicas(client: &Client) -> Result<(), ClientError> {
+    client.change(ChangeRequest::Clear).await?;
+    client.change(ChangeRequest::Stage(Action::replication(REPLICAS))).await?;
+    let version = operator::plan(client).await?.version;
+    client.change(ChangeRequest::Commit { version, force: false }).await.map(drop)
 }
 
 /// Fails unless exactly `count` machines have a replica.
-async fn holders<'a>(machines: &[&'a Arc<Machine>], count: usize) -> Result<Vec<&'a Arc<Machine>>, String> {
+async fn holders(machines: &[Arc<Machine>], count: usize) -> Result<Vec<&Arc<Machine>>, String> {
     let mut found = vec![];
     for machine in machines {
         let has_replica = machine.run_job(|node| Box::pin(async move { view_of(&node).is_ok() })).await?;
-        found.extend(has_replica.then_some(*machine));
+        found.extend(has_replica.then_some(machine));
     }
     if found.len() == count { Ok(found) } else { Err(format!("{} nodes have a replica, not {count}", found.len())) }
 }

@@ -12,12 +12,12 @@
 //! between them, and a third [`tenants`]. One in ten adds [`large_values`], another [`indexes`] and [`panics`], and a
 //! third [`shared_pages`]. A quarter of those kill a single node that does not fsync. Two runs in seven also have an
 //! [`archive`], and three in eleven a [`resharding`]. One run in 44 returns the coordination service to a state from
-//! before its reshardings, and one in twenty ends with a [`bulk`] load and [`undo`].
+//! before its reshardings, and one in twenty ends with [`undo`]. One in 41 is a [`bulk`] load.
 //!
 //! [`search`] runs fresh seeds in parallel. Any change to the nodes or the plans changes what a seed does in detail.
 
 pub mod archive;
-mod bulk;
+pub mod bulk;
 pub mod census;
 pub mod cluster_clients;
 pub mod databases;

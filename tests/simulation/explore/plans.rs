@@ -72,6 +72,9 @@ impl Plan {
         if seed % 44 == 29 {
             return Plan::undone_resharding(seed);
         }
+        if seed % 41 == 1 {
+            return Plan::bulk_load(seed);
+        }
         let mut plan = if matches!(seed % 7, 2 | 5) { plan.with_archive() } else { plan };
         // Certificates would expire, and the other plans have their own use for the databases.
         plan.has_undo = matches!(seed % 40, 12 | 16 | 28) && !plan.has_lasting_faults && !plan.is_locked;
@@ -99,6 +102,17 @@ impl Plan {
         let snapshots = SnapshotUse { precedes_restart: false, is_declared: rng.random() };
         plan.exploration = Some(Exploration { is_destructive: true, snapshots, partitions: 4, replication, buckets });
         plan.with_resharding()
+    }
+
+    /// Three nodes with one copy of each key, for [`super::bulk`].
+    pub fn bulk_load(seed: u64) -> Plan {
+        let mut plan = Plan { has_undo: false, has_bulk_load: true, ..Plan::undo(seed) };
+        plan.temper.forget = None;
+        if let Some(exploration) = &mut plan.exploration {
+            exploration.replication = 1;
+            exploration.buckets = buckets(&mut StdRng::seed_from_u64(seed), 1, false);
+        }
+        plan
     }
 
     /// Little else than [`super::undo`].
@@ -466,6 +480,7 @@ pub fn describe(plan: &Plan) -> String {
         ("shared pages", plan.has_shared_pages),
         ("archive", plan.has_archive),
         ("undo", plan.has_undo),
+        ("bulk load", plan.has_bulk_load),
         ("resharding", plan.has_resharding),
         ("zones", plan.zones.is_some()),
         ("reaping", plan.grace_ms.is_some()),

@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep};
 
 use super::archive::Archive;
 use super::databases::send_until_answered;
-use super::{bulk, rewind};
+use super::rewind;
 use crate::machine::Machine;
 use crate::recorder::Recorder;
 use crate::run::EPOCH;
@@ -79,7 +79,6 @@ pub async fn run(
     recorder.close();
     create_databases(client).await?;
     rewind::run(client, recorder, seed).await.map_err(|error| format!("a rewind has failed: {error}"))?;
-    bulk::run(client, nodes, machines, seed).await?;
     // This also empties the databases of the other workloads.
     send_until_answered(nodes, 0, "FLUSHALL").await?;
     let archive = &Archive::new(seed, false, recorder.clone());
