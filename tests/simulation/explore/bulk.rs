@@ -71,14 +71,16 @@ pub async fn run(client: &Client, machines: &[Arc<Machine>], recorder: &Recorder
     sleep(PAUSE).await;
     let has_all = async || {
         for machine in holders(machines, REPLICAS.get().into()).await? {
-            let found = machine.run_job(|node| Box::pin(async move { read(view_of(&node)?) })).await??;
-            if found != expected {
-                return Err(format!("{} has other keys", machine.name));
+            match machine.run_job(|node| Box::pin(async move { view_of(&node).map(read) })).await?? {
+                Ok(found) if found == expected => {}
+                Ok(_) => return Err(format!("{} has other keys", machine.name)),
+                // Another attempt would find the replica repaired.
+                Err(damage) => return Ok(Err(format!("{} has a damaged replica: {damage}", machine.name))),
             }
         }
-        Ok(())
+        Ok(Ok(()))
     };
-    until("the replicas of the loaded bucket", has_all).await?;
+    until("the replicas of the loaded bucket", has_all).await??;
     import_ordinary(client, random_keys(rng)).await
 }
 
