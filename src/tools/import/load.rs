@@ -81,8 +81,18 @@ impl Collector {
     }
 }
 
+const SHOWN_NAME_BYTES: usize = 60;
+
 fn check_limits(key: &Key, data: &Data, limits: &Limits) -> Result<(), String> {
-    limits.check_key(key).map_err(|failure| failure.to_string())?;
+    let bucket = key.bucket.escape_ascii();
+    let start = key.name[..key.name.len().min(SHOWN_NAME_BYTES)].escape_ascii();
+    let describe = |reason| format!("key \"{start}\" of bucket {bucket}: {reason}");
+    let name_bytes = key.name.len();
+    let limit = limits.key_bytes_max;
+    if name_bytes > limit as usize {
+        return Err(describe(format!("its name has {name_bytes} bytes, and limits.key_bytes_max is {limit}")));
+    }
+    limits.check_key(key).map_err(|failure| describe(failure.to_string()))?;
     let bytes = match data {
         Data::String { bytes, .. } => bytes.len(),
         Data::Collection(contents) => contents.longest_string(),
@@ -90,7 +100,7 @@ fn check_limits(key: &Key, data: &Data, limits: &Limits) -> Result<(), String> {
     };
     let limit = limits.value_bytes_max;
     if bytes > limit as usize {
-        return Err(format!("a string has {bytes} bytes, and limits.value_bytes_max is {limit}"));
+        return Err(describe(format!("a string has {bytes} bytes, and limits.value_bytes_max is {limit}")));
     }
     Ok(())
 }

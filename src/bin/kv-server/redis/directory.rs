@@ -168,7 +168,10 @@ impl Directory {
         let certificates = self.path.join("certs");
         if !fs::exists(&certificates).map_err(in_file(&certificates))? {
             if !options.join.is_empty() {
-                return Err(in_file(&certificates)("kv-join needs a copy of this directory from the first node"));
+                return Err(in_file(&certificates)(
+                    "kv-join needs a copy of this directory from the first node. If this is the first node, start it \
+                     once without kv-join",
+                ));
             }
             self.create_certificates(&certificates).map_err(in_file(&certificates))?;
         }

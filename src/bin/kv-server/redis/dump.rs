@@ -164,7 +164,8 @@ fn later_start(options: &Options, directory: &Directory, files: &Files, mut reco
         _ => "",
     };
     let refusal = format!(
-        "KV has neither loaded nor written {}, and may have writes that no dump has. Nothing was changed. Choose one:\n\
+        "{} is not the file that KV last loaded or wrote, and KV may have writes that no dump has. Nothing was \
+         changed. Choose one:\n\
          - To keep KV's data, move away: {}\n\
          - To load Redis's data instead, move {}{aof_note} away. In a cluster, use `kv-cli import`",
         source.path().display(),
@@ -297,6 +298,7 @@ impl Dump {
         let record = load.await.map_err(|error| {
             let alternative = match source {
                 _ if !replaced.is_empty() => "To return to KV's earlier data, move the file away.",
+                Source::Dump(_) if error.contains("invalid RDB file") => "Replace it with an intact copy.",
                 Source::Dump(_) => {
                     "To go on without some of its keys, move it out of this directory, start, and run `kv-cli import` \
                      on it."

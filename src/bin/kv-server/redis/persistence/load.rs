@@ -34,8 +34,7 @@ use crate::redis::options::Options;
 use crate::redis::{Result, databases, in_file};
 
 const INCOMPLETE: &str = "it was not loaded completely";
-const LIMITS_ADVICE: &str = "Raise the limit with `kv-set limits.NAME BYTES`. Or delete or rename the key in Redis, and \
-                             then send it SAVE or, for an AOF, BGREWRITEAOF.";
+const KEY_ADVICE: &str = "delete or rename the key in Redis, and then send it SAVE or, for an AOF, BGREWRITEAOF";
 /// The keys are sorted in runs of this size. Larger ones would only miss the processor's caches more often.
 const SORT_BYTES_MAX: u64 = 32 << 20;
 const SORT_BYTES_MIN: u64 = 1 << 20;
@@ -275,7 +274,10 @@ fn with_advice(error: String, directory: &Directory, node: &NodeHandle) -> Strin
             HumanBytes(free),
             HumanBytes(reserved)
         ),
-        _ if error.contains("limit") || error.contains("key is empty") => format!("{error}. {LIMITS_ADVICE}"),
+        _ if error.contains("key is empty") => format!("{error}. To load the other keys, {KEY_ADVICE}."),
+        _ if error.contains("limit") => {
+            format!("{error}. Raise the limit with `kv-set limits.NAME BYTES`, or {KEY_ADVICE}.")
+        }
         _ => error,
     }
 }
