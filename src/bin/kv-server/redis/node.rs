@@ -221,6 +221,9 @@ impl Server {
         if let Err(error) = saver.check_for_loss().await {
             log::error!("cannot compare the store with its last dump: {error}");
         }
+        if let Err(error) = saver.share_version().await {
+            log::warn!("restart this node before it grows, or the others may write dumps for another server: {error}");
+        }
         saver.guard_aof().await;
         let _serving = self.serving.subscribe();
         prepared.send_replace(Some(node.clone()));

@@ -185,3 +185,12 @@ async fn what_kv_lacks_stops_the_start_by_name() {
     fs::write(server.path("appendonly.aof"), encode("SADDEX k PXAT 4000000000000 MEMBERS 1 m")).unwrap();
     assert_contains(&server.refusal("--appendonly yes").await, &["'saddex'", "BGREWRITEAOF"]);
 }
+
+#[tokio::test]
+async fn every_node_of_a_grown_cluster_writes_for_the_original_server() {
+    let (servers, _) = grow_from(with_fixture("valkey-9.2-lz4.rdb", "dump.rdb"), "").await;
+    for server in &servers {
+        Redis::connect(&server.address).await.expect("SAVE", "OK").await;
+        assert!(fs::read(server.path("dump.rdb")).unwrap().starts_with(b"VALKEY080"));
+    }
+}

@@ -37,6 +37,8 @@ const KEY_OVERHEAD_BYTES: u64 = 24;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// A damaged database must not keep clients from the others for longer.
 const LOSS_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// A full disk must not keep clients from reading for longer.
+const SHARING_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct Saver<'a> {
     settings: &'a Settings,
@@ -110,6 +112,16 @@ impl<'a> Saver<'a> {
             self.keep_files().await?;
         }
         Ok(())
+    }
+
+    /// Only a single node that has loaded files does this, so that no start waits for other nodes.
+    pub async fn share_version(&self) -> Result<()> {
+        if !self.is_single_node() || self.writer.record()?.rdb_version.is_none() {
+            return Ok(());
+        }
+        let writer = self.writer.clone();
+        let sharing = on_thread(async move || writer.share_version().await);
+        timeout(SHARING_TIMEOUT, sharing).await.map_err(|error| error.to_string())?
     }
 
     /// Call it before clients are admitted. See [`aof_guard`].

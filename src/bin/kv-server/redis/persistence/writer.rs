@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::fs::{self, File};
 use std::sync::Arc;
 
+use kv_admin::Tree;
 use kv_client::Builder;
 use kv_core::bucket::MemoryPolicy;
 use kv_import::export::dump::Contents;
@@ -22,6 +23,9 @@ use super::output::{self, Output, Pace, copy};
 use super::record::{Fingerprint, KnownFile, Record};
 use crate::redis::directory::Directory;
 use crate::redis::{Result, in_file};
+
+/// The znode with [`Record::rdb_version`], for the nodes that join later.
+const SHARED_VERSION: &str = "/kv-rdb-version";
 
 /// The files that a save replaces.
 #[derive(Clone, Copy)]
@@ -67,7 +71,7 @@ impl Writer {
     async fn replace_files(&self, request: Request) -> Result<u64> {
         let Request { keys, lineage, targets: wanted, pace, opening } = request;
         let Files { dump, single_aof, .. } = &self.files;
-        let mut record = self.record()?;
+        let mut record = self.record_for_save(keys.is_some()).await?;
         let contents = self.open(keys.is_some(), pace).await?;
         drop(opening);
         let data = keys.map(|keys| Fingerprint::new(keys, &contents.libraries));
@@ -118,9 +122,28 @@ impl Writer {
         let folder = &self.directory.path;
         let contents = self.open(keys.is_some(), Pace::Background).await?;
         let file = tempfile::tempfile().map_err(in_file(folder))?;
-        write_dump(contents, &file, Pace::Background, &mut self.record()?).await.map_err(in_file(folder))?;
+        let mut record = self.record_for_save(keys.is_some()).await?;
+        write_dump(contents, &file, Pace::Background, &mut record).await.map_err(in_file(folder))?;
         let length = file.metadata().map_err(in_file(folder))?.len();
         Ok((file, length))
+    }
+
+    /// Lets every node of a future cluster write for the server whose files this node has loaded.
+    pub async fn share_version(&self) -> Result<()> {
+        let version = self.record()?.rdb_version;
+        let client = self.client.clone().connect().await.map_err(|error| error.to_string())?;
+        let tree = Tree { client: &client, sync: true };
+        tree.update(SHARED_VERSION, |shared| *shared = version).await.map_err(|error| error.to_string())
+    }
+
+    async fn record_for_save(&self, is_local: bool) -> Result<Record> {
+        let mut record = self.record()?;
+        if !is_local && record.rdb_version.is_none() {
+            let client = self.client.clone().connect().await.map_err(|error| error.to_string())?;
+            let shared = Tree { client: &client, sync: true }.read(SHARED_VERSION).await;
+            record.rdb_version = shared.map_err(|error| error.to_string())?.and_then(|shared| shared.value);
+        }
+        Ok(record)
     }
 
     /// `is_local` tells that the node's own replicas have every acknowledged write.
