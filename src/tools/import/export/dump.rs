@@ -1,6 +1,6 @@
 //! The dump of `kv-server redis`, which goes straight to its file.
 
-use std::io::{BufRead, BufWriter, Write};
+use std::io::{BufRead, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use kv_transactions::view::{ShardView, Value, ViewReader, ViewedKey};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use super::rdb::encode_snapshot;
+use super::rdb::{Output, encode_snapshot};
 use crate::libraries;
 
 /// A database that is being created has no replica for a moment.
@@ -31,8 +31,6 @@ const KEYS_PER_TURN: usize = 1024;
 
 /// Redis ignores a field that it does not know.
 const CACHE_LIMIT: &[u8] = b"kv-maxmemory";
-
-pub type Output = BufWriter<Box<dyn Write + Send>>;
 
 /// The data of a dump, which later writes do not change.
 pub struct Contents {

@@ -3,7 +3,7 @@
 //! The header has the version, which depends on the data, so the keys first go to a temporary file.
 
 use std::fs::File;
-use std::io::{self, Seek, Write};
+use std::io::{self, BufWriter, Seek, Write};
 
 use kv_backup::gap::Gap;
 use kv_backup::snapshot::{Snapshot, Stored};
@@ -18,8 +18,9 @@ pub use kv_rdb::{Version, finish_file};
 use kv_wire::tree::FUNCTIONS;
 
 use super::Origin;
-use super::dump::Output;
 use crate::libraries;
+
+pub type Output = BufWriter<Box<dyn Write + Send>>;
 
 pub struct RdbExport<'a> {
     pub origin: Origin<'a>,
