@@ -81,16 +81,14 @@ impl Collector {
     }
 }
 
-const SHOWN_NAME_BYTES: usize = 60;
-
+/// The error goes to the log, so it must not show the key's name.
 fn check_limits(key: &Key, data: &Data, limits: &Limits) -> Result<(), String> {
     let bucket = key.bucket.escape_ascii();
-    let start = key.name[..key.name.len().min(SHOWN_NAME_BYTES)].escape_ascii();
-    let describe = |reason| format!("key \"{start}\" of bucket {bucket}: {reason}");
     let name_bytes = key.name.len();
+    let describe = |reason| format!("a key with a name of {name_bytes} bytes in bucket {bucket}: {reason}");
     let limit = limits.key_bytes_max;
     if name_bytes > limit as usize {
-        return Err(describe(format!("its name has {name_bytes} bytes, and limits.key_bytes_max is {limit}")));
+        return Err(describe(format!("limits.key_bytes_max is {limit}")));
     }
     limits.check_key(key).map_err(|failure| describe(failure.to_string()))?;
     let bytes = match data {

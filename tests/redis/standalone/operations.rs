@@ -203,7 +203,7 @@ async fn a_failed_load_logs_no_key_and_other_accounts_cannot_read_the_log() {
     assert_contains(&refusal("--appendonly yes"), &["`lpush` fails in database 0: WRONGTYPE"]);
 
     let log = server.log();
-    assert_contains(&log, &["skipped a key with a name of 11 bytes in bucket"]);
+    assert_contains(&log, &["a key with a name of 11 bytes in bucket", "limits.key_bytes_max"]);
     assert!(!log.contains("sess:secret") && !log.contains("hide-user-data-from-log"), "{log}");
     assert_eq!(fs::metadata(server.path("log")).unwrap().permissions().mode() & 0o777, 0o640);
 }

@@ -276,7 +276,7 @@ fn with_advice(error: String, directory: &Directory, node: &NodeHandle) -> Strin
         ),
         _ if error.contains("key is empty") => format!("{error}. To load the other keys, {KEY_ADVICE}."),
         _ if error.contains("limit") => {
-            format!("{error}. Raise the limit with `kv-set limits.NAME BYTES`, or {KEY_ADVICE}.")
+            format!("{error}. Raise that limit with the directive `kv-set`, or {KEY_ADVICE}.")
         }
         _ => error,
     }
