@@ -110,7 +110,8 @@ fn back_lengths_suit_the_server_that_wrote_the_first_file() {
 #[test]
 fn a_group_of_an_old_file_counts_its_entries_at_the_ends_of_the_stream() {
     let Some(AnyContents::Stream(mut stream)) = samples().into_iter().next() else { unreachable!() };
-    let (first, second) = (stream.entries[0].0, stream.entries[1].0);
+    let first = stream.entries[0].0;
+    let second = stream.entries[1].0;
     for (last_id, expected) in [(StreamId::MIN, Some(0)), (first, Some(1)), (second, None), (StreamId::MAX, Some(4))] {
         stream.groups[0].last_id = last_id;
         let mut encoder = Encoder::new(vec![], Some(Version::REDIS_5));

@@ -26,7 +26,7 @@ use kv_wire::client::{BackupCommand, ClientRequest};
 use kv_wire::history::{HistoryCommand, HistoryRequest};
 use kv_wire::index::IndexChange;
 use kv_wire::resharding::{ReshardCommand, ReshardRequest};
-use kv_wire::restore::RestorePage;
+use kv_wire::restore::{ImportPage, RestorePage};
 use serde::de::DeserializeOwned;
 
 use super::{Locked, grants};
@@ -271,7 +271,7 @@ pub fn native(key: &Key) -> Vec<(Takes, ToNode)> {
     ]
 }
 
-pub fn extensions(bucket: &'static str) -> [(Takes, ClientRequest); 21] {
+pub fn extensions(bucket: &'static str) -> [(Takes, ClientRequest); 22] {
     [
         (LOGIN, ClientRequest::Capabilities),
         (LOGIN, ClientRequest::Clock),
@@ -299,6 +299,7 @@ pub fn extensions(bucket: &'static str) -> [(Takes, ClientRequest); 21] {
             ),
         ),
         (ADMIN, ClientRequest::Restore(RestorePage { held_ms: None, objects: vec![] })),
+        (ADMIN, ClientRequest::Import(ImportPage { bucket: bucket.into(), replaces: true, keys: vec![] })),
     ]
 }
 

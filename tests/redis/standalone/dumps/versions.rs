@@ -1,5 +1,5 @@
-//! Each release of Redis and Valkey hands its directory to KV, and gets it back. The releases that CI lacks have written
-//! the files in `fixtures`.
+//! Each release of Redis and Valkey hands its directory to KV, and gets it back. The releases that CI lacks have
+//! written the files in `fixtures`.
 
 use ::redis::{Client, Connection, Value, pipe};
 use kv_test_support::programs::named_by;
