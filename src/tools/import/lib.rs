@@ -21,6 +21,7 @@ pub mod json;
 pub mod libraries;
 pub mod load;
 pub mod mapping;
+pub mod original_server;
 mod pager;
 pub mod rdb;
 pub mod redis;

@@ -172,6 +172,9 @@ impl Session {
         if self.library_calls.replace(calls) == Some(calls) {
             return Ok(());
         }
+        if let version @ Some(_) = self.primaries.rdb_version()? {
+            target.request(async |client| crate::original_server::store(client, version).await)?;
+        }
         let found = self.primaries.libraries()?;
         self.primaries.check()?;
         found.errors.iter().for_each(|(message, _)| note(format_args!("error: {message}")));

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kv_rdb::Version;
+
 use super::error::Error;
 
 /// Reading needs buffers, and Redis allocates statistics for each command that it runs for the first time.
@@ -81,6 +83,23 @@ impl Info {
 
     pub fn is_replica(&self) -> bool {
         matches!(self.get("role"), Some("slave" | "replica"))
+    }
+
+    /// As [`Version::of_writer`] finds it in the server's files.
+    pub fn rdb_version(&self) -> Option<Version> {
+        let valkey = self.get("valkey_version");
+        let release = valkey.or(self.get("redis_version")).filter(|_| self.get("kv_version").is_none())?;
+        let numbers: Vec<u32> = release.split('.').map_while(|number| number.parse().ok()).collect();
+        Some(match (valkey, &numbers[..]) {
+            (Some(_), [9, 1, 0..=2]) => Version::VALKEY_9_1_0,
+            (Some(_), [(9..), ..]) => Version::VALKEY_9,
+            (Some(_), _) | (None, [7, 0..=3, ..]) => Version::REDIS_7,
+            (None, [8, 8 | 10, ..]) => Version::REDIS_8_8,
+            (None, [7, ..] | [8, 0..=5, ..]) => Version::REDIS_7_4,
+            (None, [(8..), ..]) => Version::REDIS_8_6,
+            (None, [5 | 6, ..]) => Version::REDIS_5,
+            (None, _) => return None,
+        })
     }
 
     /// Whether the server reports that no hash has field TTLs. Redis and Valkey have different names for the count.
@@ -200,6 +219,24 @@ mod tests {
         match now.check_since(&before, false) {
             Err(Error::Unusable { reason, advice }) => format!("{reason}. {advice}"),
             _ => String::new(),
+        }
+    }
+
+    #[test]
+    fn each_release_has_its_rdb_version() {
+        for (fields, expected) in [
+            ("redis_version:4.0.14", None),
+            ("redis_version:6.2.20", Some(9)),
+            ("redis_version:7.2.4", Some(10)),
+            ("redis_version:7.4.1", Some(12)),
+            ("redis_version:8.8.0", Some(14)),
+            ("redis_version:8.12.2", Some(13)),
+            ("redis_version:7.2.4\r\nvalkey_version:8.1.0", Some(10)),
+            ("redis_version:7.2.4\r\nvalkey_version:9.1.0", Some(910)),
+            ("redis_version:7.2.4\r\nvalkey_version:9.2.2", Some(80)),
+            ("redis_version:8.8.0\r\nkv_version:0.1.8", None),
+        ] {
+            assert_eq!(Info::parse(fields).rdb_version(), expected.map(Version), "{fields}");
         }
     }
 

@@ -6,6 +6,7 @@ use std::time::Instant;
 use kv_cli_runtime::CliError;
 use kv_core::key::Key;
 use kv_core::shard::hash_slot;
+use kv_rdb::Version;
 
 use super::error::{Error, reply};
 use super::reader::Reader;
@@ -87,6 +88,10 @@ impl Primaries {
     /// Every primary of a cluster has all of them.
     pub fn indexes(&mut self) -> Result<Indexes, CliError> {
         self.all[0].run(|reader| indexes::read(&mut reader.server, &reader.latest, &self.mapping))
+    }
+
+    pub fn rdb_version(&mut self) -> Result<Option<Version>, CliError> {
+        self.all[0].run(|reader| Ok(reader.latest.rdb_version()))
     }
 
     pub fn libraries(&mut self) -> Result<Libraries, CliError> {

@@ -116,11 +116,12 @@ impl<'a> Saver<'a> {
 
     /// Only a single node that has loaded files does this, so that no start waits for other nodes.
     pub async fn share_version(&self) -> Result<()> {
-        if !self.is_single_node() || self.writer.record()?.rdb_version.is_none() {
+        let record = self.writer.record()?;
+        if !self.is_single_node() || record.rdb_version.is_none() {
             return Ok(());
         }
         let writer = self.writer.clone();
-        let sharing = on_thread(async move || writer.share_version().await);
+        let sharing = on_thread(async move || writer.share_version(&record).await);
         timeout(SHARING_TIMEOUT, sharing).await.map_err(|error| error.to_string())?
     }
 

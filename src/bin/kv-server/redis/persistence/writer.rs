@@ -7,11 +7,11 @@ use std::convert::Infallible;
 use std::fs::{self, File};
 use std::sync::Arc;
 
-use kv_admin::Tree;
 use kv_client::Builder;
 use kv_core::bucket::MemoryPolicy;
 use kv_import::export::dump::Contents;
 use kv_import::export::rdb::{Version, finish_file};
+use kv_import::original_server;
 use kv_node::NodeHandle;
 use kv_redis::persistence::groups;
 use tokio::sync::{Mutex, RwLock, oneshot};
@@ -23,9 +23,6 @@ use super::output::{self, Output, Pace, copy};
 use super::record::{Fingerprint, KnownFile, Record};
 use crate::redis::directory::Directory;
 use crate::redis::{Result, in_file};
-
-/// The znode with [`Record::rdb_version`], for the nodes that join later.
-const SHARED_VERSION: &str = "/kv-rdb-version";
 
 /// The files that a save replaces.
 #[derive(Clone, Copy)]
@@ -71,13 +68,18 @@ impl Writer {
     async fn replace_files(&self, request: Request) -> Result<u64> {
         let Request { keys, lineage, targets: wanted, pace, opening } = request;
         let Files { dump, single_aof, .. } = &self.files;
-        let mut record = self.record_for_save(keys.is_some()).await?;
+        let mut record = self.record_for_save().await?;
         let contents = self.open(keys.is_some(), pace).await?;
         drop(opening);
         let data = keys.map(|keys| Fingerprint::new(keys, &contents.libraries));
         let new_dump = files::temporary(dump);
         let file = output::create(&new_dump).map_err(in_file(&new_dump))?;
+        let newest = record.rdb_version;
         write_dump(contents, &file, pace, &mut record).await.map_err(in_file(&new_dump))?;
+        if record.rdb_version != newest {
+            // After a failure, the next save gives up the version again.
+            _ = self.share_version(&record).await;
+        }
         file.sync_all().map_err(in_file(&new_dump))?;
         let mut targets = if wanted.dump { vec![dump] } else { vec![] };
         if wanted.aof {
@@ -122,26 +124,24 @@ impl Writer {
         let folder = &self.directory.path;
         let contents = self.open(keys.is_some(), Pace::Background).await?;
         let file = tempfile::tempfile().map_err(in_file(folder))?;
-        let mut record = self.record_for_save(keys.is_some()).await?;
+        let mut record = self.record_for_save().await?;
         write_dump(contents, &file, Pace::Background, &mut record).await.map_err(in_file(folder))?;
         let length = file.metadata().map_err(in_file(folder))?.len();
         Ok((file, length))
     }
 
-    /// Lets every node of a future cluster write for the server whose files this node has loaded.
-    pub async fn share_version(&self) -> Result<()> {
-        let version = self.record()?.rdb_version;
+    /// Lets every node of a future cluster write for the server of the record.
+    pub async fn share_version(&self, record: &Record) -> Result<()> {
         let client = self.client.clone().connect().await.map_err(|error| error.to_string())?;
-        let tree = Tree { client: &client, sync: true };
-        tree.update(SHARED_VERSION, |shared| *shared = version).await.map_err(|error| error.to_string())
+        original_server::store(&client, record.rdb_version.map(Version)).await.map_err(|error| error.to_string())
     }
 
-    async fn record_for_save(&self, is_local: bool) -> Result<Record> {
+    async fn record_for_save(&self) -> Result<Record> {
         let mut record = self.record()?;
-        if !is_local && record.rdb_version.is_none() {
+        if record.rdb_version.is_none() {
             let client = self.client.clone().connect().await.map_err(|error| error.to_string())?;
-            let shared = Tree { client: &client, sync: true }.read(SHARED_VERSION).await;
-            record.rdb_version = shared.map_err(|error| error.to_string())?.and_then(|shared| shared.value);
+            let shared = original_server::read(&client).await.map_err(|error| error.to_string())?;
+            record.rdb_version = shared.map(|version| version.0);
         }
         Ok(record)
     }
