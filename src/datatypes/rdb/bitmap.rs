@@ -41,6 +41,7 @@ fn read_containers(input: &mut Input, string: &mut [u8]) -> Result<()> {
     };
     let headers = (0..count).map(|_| Ok((short(input)?, short(input)? + 1))).collect::<Result<Vec<_>>>()?;
     if runs.is_empty() || count >= INDEXED_CONTAINERS_MIN {
+        // The containers are read in order, so their offsets are not needed.
         input.skip(4 * count as u64)?;
     }
     if !headers.is_sorted_by(|left, right| left.0 < right.0) {
@@ -64,6 +65,7 @@ fn read_containers(input: &mut Input, string: &mut [u8]) -> Result<()> {
             (0..bits).try_for_each(|_| set(part, short(input)?))?;
         } else {
             for (offset, byte) in input.bytes(CONTAINER_BYTES as u64)?.iter().enumerate().filter(|it| *it.1 != 0) {
+                // Roaring numbers a byte's bits from the lowest, and Redis from the highest.
                 *part.get_mut(offset).ok_or(CORRUPT)? = byte.reverse_bits();
             }
         }

@@ -46,7 +46,8 @@ impl PageSource for LimitedPages {
 
 impl Transaction {
     pub(super) fn pages_of(&self, tree: u64) -> Arc<dyn PageSource> {
-        let (layers, bytes_max) = (self.layers.clone(), self.settings.current_bytes_max());
+        let layers = self.layers.clone();
+        let bytes_max = self.settings.current_bytes_max();
         Arc::new(LimitedPages {
             layers,
             tree: self.tree_key(tree),

@@ -369,7 +369,7 @@ impl<'a> Saver<'a> {
                 )
             })?;
         }
-        // Whoever sends a cluster's node `SHUTDOWN SAVE` has stopped the writers.
+        // In a cluster, the operator stops the writers before `SHUTDOWN SAVE`, so this save is complete too.
         if is_final && is_wanted && has_aof {
             let files = self.writer.files.clone();
             on_thread(async move || aof_guard::remove(&files)).await?;
