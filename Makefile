@@ -19,28 +19,31 @@ RUSTDOC := RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --locked --
 
 .DEFAULT_GOAL := help
 .PHONY: test-large-set dist test-dist manifests
-.PHONY: help build server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all \
-	compat release-check verify fix sim explore chaos redis-check fuzz bench bench-protocols bench-tls bench-doors bench-locked \
+.PHONY: help build build-all server install debian cluster run1 run2 run3 test test-clients test-console check lint lint-all \
+	compat release-check verify fix sim explore chaos redis-check fuzz bench bench-protocols bench-tls \
 	bench-join bench-overload bench-peers bench-size bench-regions bench-instructions bench-plan bench-backup \
 	bench-latency bench-single clean-data
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-build: ## build kv-server, kv-cli and kv-bench in release mode
+build: ## build kv-server and kv-cli in release mode
 	cargo build --release --locked
 
+build-all: ## build kv-bench too
+	cargo build --release --locked --package kv --package kv-bench
+
 # `--examples` enables the features that test dependencies ask for, so that `make test` can use the same libraries.
-server: ## build only kv-server and kv-cli, in release mode or with QUICK=1 unoptimized
+server: ## like `make build`, or with QUICK=1 unoptimized
 	cargo build $(if $(QUICK),$(TEST_BUILD) --examples,--release --locked) --bin kv-server --bin kv-cli
 
 install: ## install the programs with cargo
 	cargo install --locked --path .
 
-debian: build ## build a Debian package with the programs, systemd units, completions and manual pages
+debian: build-all ## build a Debian package with the programs, systemd units, completions and manual pages
 	config/debian.sh $(BIN) $(TARGET)/debian
 
-dist: build ## write an archive of the programs, the Debian package and their checksums to target/dist
+dist: build-all ## write an archive of the programs, the Debian package and their checksums to target/dist
 	config/dist.sh $(BIN) $(TARGET)/dist
 
 manifests: ## render the Helm chart's defaults to config/kubernetes.yaml; needs helm
@@ -142,49 +145,45 @@ redis-check: server test-clients ## check HISTORIES per workload, COMMANDS per c
 fuzz: ## fuzz the parsers of untrusted input for MINUTES; needs cargo-fuzz
 	tests/fuzz/run.sh $(MINUTES) $(abspath $(TARGET))/fuzz
 
-bench: build ## measure throughput and latency of a new local cluster (1 minute)
+bench: build-all ## measure throughput and latency of a new local cluster (1 minute)
 	@$(BIN)/kv-bench cluster --dir $(TARGET)
 
-bench-protocols: build ## measure CPU per operation over the native, Redis and HTTP protocols (2 minutes)
+bench-protocols: build-all ## measure CPU per operation over the native, Redis and HTTP protocols (2 minutes)
 	@$(BIN)/kv-bench protocols --dir $(TARGET)
 
-bench-tls: build ## measure the cost of TLS and authentication, and latency under failed logins (3 minutes)
+bench-tls: build-all ## measure the cost of TLS and authentication, and latency under failed logins (3 minutes)
 	@$(BIN)/kv-bench protocols --tls --dir $(TARGET)
 	@$(BIN)/kv-bench unauthenticated --dir $(TARGET)
 
-# Aliases from released versions.
-bench-doors: bench-protocols
-bench-locked: bench-tls
-
-bench-join: build ## measure request latency and transfer speed while a node joins (3 minutes)
+bench-join: build-all ## measure request latency and transfer speed while a node joins (3 minutes)
 	@$(BIN)/kv-bench join --dir $(TARGET)
 
-bench-overload: build ## measure throughput, latency, memory and recovery at twice the sustainable load (1 minute)
+bench-overload: build-all ## measure throughput, latency, memory and recovery at twice the sustainable load (1 minute)
 	@$(BIN)/kv-bench overload --dir $(TARGET)
 
-bench-single: build ## run redis-benchmark on one node, and on Redis and Kvrocks if they are installed (15 minutes)
+bench-single: build-all ## run redis-benchmark on one node, and on Redis and Kvrocks if they are installed (15 minutes)
 	@$(BIN)/kv-bench single --dir $(TARGET)
 
-bench-peers: build ## run the same workload on Redis, Kvrocks and etcd, if they are installed (7 minutes)
+bench-peers: build-all ## run the same workload on Redis, Kvrocks and etcd, if they are installed (7 minutes)
 	@$(BIN)/kv-bench peers --dir $(TARGET)
 
-bench-latency: build ## measure the latency and the cost of one request at a time (2 minutes)
+bench-latency: build-all ## measure the latency and the cost of one request at a time (2 minutes)
 	@$(BIN)/kv-bench cost --dir $(TARGET)
 	@$(BIN)/kv-bench latency --dir $(TARGET)
 
-bench-size: build ## measure 3,000,000 keys in both kinds of bucket, and in Kvrocks if it is installed (15 minutes)
+bench-size: build-all ## measure 3,000,000 keys in both kinds of bucket, and in Kvrocks if it is installed (15 minutes)
 	@$(BIN)/kv-bench size --dir $(TARGET)
 
-bench-regions: build ## measure local quorums in three zones, and recovery from a partition (9 minutes)
+bench-regions: build-all ## measure local quorums in three zones, and recovery from a partition (9 minutes)
 	@$(BIN)/kv-bench regions --dir $(TARGET)
 
-bench-backup: build ## measure backups, restores, and the export and import of RDB files (2 minutes)
+bench-backup: build-all ## measure backups, restores, and the export and import of RDB files (2 minutes)
 	@$(BIN)/kv-bench backup --dir $(TARGET)
 
-bench-instructions: build ## count the instructions per request; needs valgrind (2 minutes)
+bench-instructions: build-all ## count the instructions per request; needs valgrind (2 minutes)
 	@$(BIN)/kv-bench instructions
 
-bench-plan: build ## measure replica placement for 1,000 nodes
+bench-plan: build-all ## measure replica placement for 1,000 nodes
 	@$(BIN)/kv-bench plan
 
 clean-data: ## delete the local cluster's data

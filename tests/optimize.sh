@@ -14,7 +14,7 @@ done
 # These flags keep KV's assertions and overflow checks. They drop the checks within the standard library's unsafe code,
 # which are slow to compile and to run, and which only a crate with unsafe code of its own can fail.
 checks=(-C debug-assertions=off -C overflow-checks=on --cfg debug_assertions -A explicit_builtin_cfgs_in_flags)
-[[ $name != kv_lua && $name != kv_server ]] || checks=(-C debug-assertions=on)
+[[ $name != kv_lua && $name != kv_server && $name != kv_standalone ]] || checks=(-C debug-assertions=on)
 optimized=" checkers client coordination core json lua native node redis resp search simulated_net storage"
 optimized+=" transactions wire "
 if [[ $name == ___ || -z $name ]]; then

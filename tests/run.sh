@@ -141,7 +141,8 @@ summarize() {
 
 # The smaller executables use the other cores while the largest one compiles.
 build --test end_to_end --test component --test simulation | grep /end_to_end- >"$logs/end-to-end.built" || exit 1
-[[ ${2:-} != build ]] || exit 0
+# `--examples` selects the features that the tests have.
+[[ ${2:-} != build ]] || exec cargo build "${flags[@]}" --examples --bin kv-bench
 # End-to-end tests mostly wait for other processes, so the others are built and run meanwhile.
 {
     (renice -n 10 -p $BASHPID >/dev/null; build --tests) | grep -v -e /end_to_end- -e "${KV_SKIPPED_SUITE:-^$}" \

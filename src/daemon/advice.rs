@@ -1,12 +1,12 @@
 //! Suggests a rescue in the errors of a node that does not start.
 
-use std::path::{self, Path};
+use std::path::{self, Path, PathBuf};
 
-use kv_daemon::process::RunError;
-use kv_daemon::server::ServeError;
+use kv_diagnostics::advice::format::quoted;
 use kv_storage::directory::stopped::StoppedDirectory;
 
-use super::{argument, set_aside_stores};
+use crate::process::RunError;
+use crate::server::ServeError;
 
 /// The message of an error that has ended a node.
 pub fn explain(error: &RunError, data: &Path) -> String {
@@ -28,4 +28,18 @@ pub fn with_advice(error: &str, data: &Path) -> String {
         error.trim_end_matches('.'),
         argument(&path::absolute(&store).unwrap_or(store))
     )
+}
+
+pub fn is_set_aside(name: &std::ffi::OsStr) -> bool {
+    name.as_encoded_bytes().starts_with(b"set-aside-")
+}
+
+pub fn set_aside_stores(data: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = data.read_dir().into_iter().flatten().flatten();
+    let stores = entries.filter(|entry| is_set_aside(&entry.file_name())).map(|entry| entry.path());
+    stores.filter(|path| StoppedDirectory::has_engine(path))
+}
+
+pub fn argument(path: &Path) -> String {
+    quoted(path.display().to_string())
 }

@@ -31,13 +31,13 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use kv_daemon::{EXIT_MISUSE, advice};
 use kv_redis::REDIS_VERSION;
 
 use self::directory::Directory;
 use self::listeners::Listeners;
 use self::options::Options;
 use self::process::Process;
-use crate::{EXIT_MISUSE, rescue};
 
 pub const HELP: &str = "\
 Run one durable node in place of redis-server. All its databases are transactional.
@@ -112,7 +112,7 @@ fn start(mut options: Options) -> Result<ExitCode> {
     options.dir = env::current_dir().map_err(in_file(&options.dir))?;
     let listeners = Listeners::bind(&options)?;
     let directory = Directory::lock(&options)?;
-    let with_advice = |error: String| rescue::with_advice(&error, &directory.data());
+    let with_advice = |error: String| advice::with_advice(&error, &directory.data());
     let dump = dump::prepare(&options, &directory).map_err(with_advice)?;
     // The default is often small, or in memory.
     _ = tempfile::env::override_temp_dir(&directory.path);

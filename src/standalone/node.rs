@@ -10,6 +10,7 @@ use std::time::Duration;
 use kv_cli_runtime::quoted;
 use kv_client::{Builder, Client};
 use kv_config::{EngineKind, Settings};
+use kv_daemon::{advice, open_files};
 use kv_daemon::server::OpenedRedis;
 use kv_listener::Frontend;
 use kv_node::NodeHandle;
@@ -28,7 +29,6 @@ use super::persistence::files::Files;
 use super::persistence::saver::Saver;
 use super::process::Process;
 use super::{Result, access, databases, persistence};
-use crate::{files, rescue};
 
 /// The node answers slowly while it builds a large collection.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -73,7 +73,7 @@ pub fn run(mut settings: Settings, mut dump: Dump, parts: Parts) -> ExitCode {
     let mut warnings = settings.warnings();
     settings.configure(|config| {
         config.node.resp.password.clone_from(&options.password);
-        warnings.extend(files::raise_limit(&mut config.node));
+        warnings.extend(open_files::raise_limit(&mut config.node));
         if let Some(relaxed) = options.relaxed_fsync.filter(|_| config.node.storage.engine != EngineKind::Memory) {
             relaxed.log_difference(config.node.storage.sync, parts.directory.path.clone());
         }
@@ -128,9 +128,9 @@ fn run_node(settings: Settings, dump: Dump, parts: &Arc<Parts>) -> Result<bool> 
     let data = server.parts.directory.data();
     let failure = server.failure.get().map(|failure| match server.is_store_usable.load(Ordering::SeqCst) {
         true => failure.clone(),
-        false => rescue::with_advice(failure, &data),
+        false => advice::with_advice(failure, &data),
     });
-    match failure.or(result.err().map(|error| rescue::explain(&error, &data))) {
+    match failure.or(result.err().map(|error| advice::explain(&error, &data))) {
         Some(failure) => Err(failure),
         None => Ok(server.must_reload.load(Ordering::SeqCst)),
     }

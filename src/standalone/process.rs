@@ -16,7 +16,7 @@ use libc::{STDERR_FILENO, STDIN_FILENO, STDOUT_FILENO};
 
 use super::options::Options;
 use super::{Result, in_file};
-use crate::logging::{self, LogFormat};
+use kv_daemon::logging::{self, LogFormat};
 
 /// logrotate renames the log of Redis without a signal.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(5);

@@ -15,7 +15,7 @@ const PROGRAMS: [(&str, &str); 2] =
 /// The string literals outside tests and comments, without their placeholders. Line breaks become backticks.
 fn messages(path: &Path) -> Vec<String> {
     let name = path.file_name().unwrap().to_string_lossy();
-    if name.contains("tests") || name == "kv-bench" {
+    if name.contains("tests") {
         return vec![];
     }
     if path.is_dir() {

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Output};
 
 use crate::skip::skip;
 
-/// The path of this build's `kv-server`, `kv-cli` or `kv-bench`.
+/// The path of this build's `kv-server` or `kv-cli`.
 pub fn built(name: &str) -> PathBuf {
     if let Some(path) = env::var_os(format!("CARGO_BIN_EXE_{name}")) {
         return path.into();

@@ -9,13 +9,12 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use kv_config::{ConfigError, Loader, Overrides, Settings, StartMode, hostname};
 use kv_core::id::NodeId;
+use kv_daemon::logging::LogFormat;
+use kv_daemon::password::{PasswordError, PasswordFlags};
+use kv_server_tools::demo::Demo;
+use kv_server_tools::rescue::Rescue;
 use kv_wire::servers::entries;
 use tempfile::TempDir;
-
-use crate::demo::Demo;
-use crate::logging::LogFormat;
-use crate::password::{PasswordError, PasswordFlags};
-use crate::rescue::Rescue;
 
 const KV_SET: &str = "KV_SET";
 
@@ -101,7 +100,7 @@ pub struct Arguments {
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Run one durable node with the options of redis-server
-    #[command(override_help = crate::redis::HELP)]
+    #[command(override_help = kv_standalone::HELP)]
     Redis,
     /// Run a local three-node cluster and print commands to try
     Demo(Demo),

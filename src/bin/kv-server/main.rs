@@ -2,32 +2,17 @@
 
 mod allocator;
 mod args;
-mod demo;
-mod files;
-mod health;
-mod local_cluster;
-mod logging;
-mod memory;
-mod offline;
-mod password;
-mod recover;
-mod redis;
-mod rescue;
-mod salvage;
-mod seccomp;
-mod tracing_events;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
 
 use allocator::Allocator;
 use args::{Arguments, Command, Start};
+use kv_daemon::{EXIT_MISUSE, advice, logging, memory, open_files, password, seccomp};
+use kv_server_tools::{health, local_cluster, offline, recover, salvage};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
-
-/// The exit code for invalid arguments or configuration. `config/systemd/kv@.service` does not restart after it.
-const EXIT_MISUSE: u8 = 2;
 
 fn main() -> ExitCode {
     // A failed debug assertion is of little use without its values.
@@ -38,14 +23,14 @@ fn main() -> ExitCode {
     }
     memory::configure();
     seccomp::adapt();
-    if let Some(arguments) = redis::arguments() {
-        return redis::run(arguments);
+    if let Some(arguments) = kv_standalone::arguments() {
+        return kv_standalone::run(arguments);
     }
     let mut arguments = Arguments::from_process();
     let command = arguments.command.take();
     match command {
         Some(Command::Demo(demo)) => return demo.run().map_or_else(fail, |()| ExitCode::SUCCESS),
-        Some(Command::Redis) => return redis::run(vec![]),
+        Some(Command::Redis) => return kv_standalone::run(vec![]),
         Some(Command::Rescue(rescue)) => return rescue.run(),
         Some(Command::LocalCluster { folder }) => return local_cluster::run(&folder).unwrap_or_else(fail),
         Some(Command::Health { cluster }) => {
@@ -89,7 +74,7 @@ fn main() -> ExitCode {
         log::info!("DEV: a single node; {} is deleted when it stops", scratch.path().display());
     }
     let mut warnings = settings.warnings();
-    settings.configure(|config| warnings.extend(files::raise_limit(&mut config.node)));
+    settings.configure(|config| warnings.extend(open_files::raise_limit(&mut config.node)));
     for warning in warnings {
         log::warn!("{warning}");
     }
@@ -99,7 +84,7 @@ fn main() -> ExitCode {
     match kv_daemon::process::run_with_hooks(settings, hooks) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            log::error!("{}", rescue::explain(&error, &data_dir));
+            log::error!("{}", advice::explain(&error, &data_dir));
             ExitCode::FAILURE
         }
     }

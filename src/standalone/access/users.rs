@@ -25,9 +25,9 @@ use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::parser;
-use crate::redis::Result;
-use crate::redis::directory::Directory;
-use crate::redis::options::Options;
+use crate::Result;
+use crate::directory::Directory;
+use crate::options::Options;
 
 const POLL: Duration = Duration::from_millis(20);
 const ATTEMPT_TIME: Duration = Duration::from_secs(10);

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::{
     CHANGING, Directory, EVENTS, LIMIT, Options, POLL, Result, apply_if_changed, await_lease, bucket_of, is_shared, set,
 };
-use crate::redis::persistence::record::Record;
+use crate::persistence::record::Record;
 
 /// Starts the directory's record of a directive, to tell it from that of release 0.1.6 with its separate limits.
 const FOR_ALL: &str = "all";

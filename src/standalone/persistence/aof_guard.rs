@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::files::{self, Files};
-use crate::redis::directory::{Directory, sync};
-use crate::redis::{Result, in_file};
+use crate::directory::{Directory, sync};
+use crate::{Result, in_file};
 
 /// In the store's directory.
 const TARGET: &str = "aof-guard";

@@ -8,9 +8,9 @@ use std::{fs, io};
 use kv_import::aof::manifest;
 
 use super::aof_guard;
-use crate::redis::directory::sync;
-use crate::redis::options::Options;
-use crate::redis::{Result, in_file};
+use crate::directory::sync;
+use crate::options::Options;
+use crate::{Result, in_file};
 
 /// For a file that KV has not written.
 pub const KEPT: &str = ".before-kv";

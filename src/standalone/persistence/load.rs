@@ -29,9 +29,9 @@ use super::files::Files;
 use super::on_thread;
 use super::record::{Fingerprint, KnownFile, Record};
 use super::saver::Saver;
-use crate::redis::directory::Directory;
-use crate::redis::options::Options;
-use crate::redis::{Result, databases, in_file};
+use crate::directory::Directory;
+use crate::options::Options;
+use crate::{Result, databases, in_file};
 
 const INCOMPLETE: &str = "it was not loaded completely";
 const KEY_ADVICE: &str = "delete or rename the key in Redis, and then send it SAVE or, for an AOF, BGREWRITEAOF";

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::lineage::Lineage;
-use crate::redis::directory::{BEHAVIOR, Directory};
-use crate::redis::{Result, in_file};
+use crate::directory::{BEHAVIOR, Directory};
+use crate::{Result, in_file};
 
 pub const RECORD: &str = "dumps.json";
 

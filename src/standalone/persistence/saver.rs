@@ -21,8 +21,8 @@ use super::lineage::Lineage;
 use super::on_thread;
 use super::output::Pace;
 use super::writer::{Request, Targets, Writer};
-use crate::redis::Result;
-use crate::redis::directory::Directory;
+use crate::Result;
+use crate::directory::Directory;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a save is this many times its duration, so that periodic saves take a twentieth of the time.

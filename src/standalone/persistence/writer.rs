@@ -21,8 +21,8 @@ use super::files::{self, Files};
 use super::lineage::Lineage;
 use super::output::{self, Output, Pace, copy};
 use super::record::{Fingerprint, KnownFile, Record};
-use crate::redis::directory::Directory;
-use crate::redis::{Result, in_file};
+use crate::directory::Directory;
+use crate::{Result, in_file};
 
 /// The files that a save replaces.
 #[derive(Clone, Copy)]

@@ -9,15 +9,13 @@ use std::process::ExitCode;
 
 use kv_config::Config;
 
-use crate::rescue;
-
 /// `command` returns `false` if the operator declined.
 pub fn run<E: Display>(config: &Config, command: impl FnOnce() -> Result<bool, E>) -> ExitCode {
     act_as_owner(&config.node.data_dir);
     match command() {
         Ok(true) => return ExitCode::SUCCESS,
         Ok(false) => println!("Nothing was changed."),
-        Err(error) => eprintln!("{}", rescue::with_advice(&error.to_string(), &config.node.data_dir)),
+        Err(error) => eprintln!("{}", kv_daemon::advice::with_advice(&error.to_string(), &config.node.data_dir)),
     }
     ExitCode::FAILURE
 }

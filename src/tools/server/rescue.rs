@@ -1,6 +1,5 @@
 //! `kv-server rescue`: copies the readable keys of a stopped node into a backup.
 
-mod advice;
 mod contents;
 
 use std::collections::BTreeMap;
@@ -17,10 +16,9 @@ use kv_backup::manifest::Manifest;
 use kv_backup::place::Place;
 use kv_backup::rescue::Destination;
 use kv_cli_runtime::{CliError, Exit, block_on, count, note, quoted};
+use kv_daemon::advice::{argument, is_set_aside, set_aside_stores};
 use kv_storage::StorageError;
 use kv_storage::directory::stopped::StoppedDirectory;
-
-pub use self::advice::{explain, with_advice};
 
 const EXIT_INCOMPLETE: u8 = 2;
 
@@ -189,18 +187,4 @@ fn find_data_directory(given: &Path) -> Result<PathBuf, CliError> {
             Err(CliError::file(given, format!("it has several stores; name one, such as {}", argument(first))))
         }
     }
-}
-
-fn is_set_aside(name: &std::ffi::OsStr) -> bool {
-    name.as_encoded_bytes().starts_with(b"set-aside-")
-}
-
-fn set_aside_stores(data: &Path) -> impl Iterator<Item = PathBuf> {
-    let entries = data.read_dir().into_iter().flatten().flatten();
-    let stores = entries.filter(|entry| is_set_aside(&entry.file_name())).map(|entry| entry.path());
-    stores.filter(|path| StoppedDirectory::has_engine(path))
-}
-
-fn argument(path: &Path) -> String {
-    quoted(path.display().to_string())
 }
