@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use kv::config::{ClusterConfig, Config, CoordinationConfig, Overrides};
+use kv_config::{ClusterConfig, Config, CoordinationConfig, Overrides};
 use kv_test_support::programs::run;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");

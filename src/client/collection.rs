@@ -134,7 +134,6 @@ impl Client {
     }
 
     /// Performs an edit, such as one from [`wire::collection`], under a condition. Returns whether it has written.
-    #[doc(hidden)]
     pub async fn write_if(&self, mut operation: Operation, condition: Condition) -> Result<bool, ClientError> {
         let Operation::Edit { edit, .. } = &mut operation else {
             return Err(Failure::Invalid("only an edit can have a condition".into()).into());
@@ -144,7 +143,6 @@ impl Client {
     }
 
     /// See [`wire::collection::write_string`].
-    #[doc(hidden)]
     pub async fn write_string(
         &self,
         key: Key,
@@ -156,7 +154,6 @@ impl Client {
     }
 
     /// See [`wire::collection::create_string`]. Returns whether the key was absent.
-    #[doc(hidden)]
     pub async fn create_string(&self, key: Key, value: Bytes, expires_ms: u64) -> Result<bool, ClientError> {
         let operation = wire::collection::create_string(key, value, expires_ms);
         self.write_whole(Request { operation, options: Default::default() }, None).await

@@ -28,7 +28,6 @@ use std::sync::Arc;
 
 pub use answer::{Read, Written};
 pub use backup::{Backup, Copied};
-#[doc(hidden)]
 pub use backup::{IncompleteBucket, ReplicaFault};
 pub use builder::Builder;
 pub use collection::{AnyEntry, AnyRead, AnyValue, PutCollection};
@@ -98,7 +97,6 @@ impl Client {
     }
 
     /// Sends a request to `node`, or an idempotent one to any reachable node.
-    #[doc(hidden)]
     pub async fn request(&self, node: Option<NodeId>, request: ClientRequest) -> Result<ClientResponse, ClientError> {
         let request = Arc::new(request);
         let (response, link) = dispatch::ask(&self.topology, node, LinkRequest::Extension(request.clone())).await?;
@@ -113,7 +111,6 @@ impl Client {
     }
 
     /// `None` if the node is older than release 0.1.4.
-    #[doc(hidden)]
     pub async fn capabilities(&self) -> Result<Option<Capabilities>, ClientError> {
         match self.request(None, ClientRequest::Capabilities).await? {
             ClientResponse::Capabilities(capabilities) => Ok(Some(capabilities)),

@@ -45,7 +45,6 @@ pub struct TypedEntry {
 }
 
 impl TypedEntry {
-    #[doc(hidden)]
     pub fn new(key: Bytes, values: Vec<TypedValue>) -> TypedEntry {
         TypedEntry { key, values }
     }

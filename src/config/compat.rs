@@ -45,7 +45,6 @@ impl Settings {
     }
 
     /// The buckets of `cluster`, with the properties that it cannot hold.
-    #[doc(hidden)]
     pub fn buckets_of(&self, cluster: &ClusterConfig) -> BucketMap {
         let own = |name| self.buckets.get(name).cloned().unwrap_or_default();
         cluster.buckets.iter().map(|(name, bucket)| (name.clone(), bucket.decode_with(own(name)))).collect()

@@ -39,7 +39,6 @@ impl Default for ReapConfig {
 }
 
 impl ReapConfig {
-    #[doc(hidden)]
     pub const BATCH_MAX: u16 = 4096;
 
     pub(super) fn read(&mut self, table: &mut Table) {

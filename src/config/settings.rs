@@ -16,13 +16,9 @@ use super::{Config, ConfigError, FailoverConfig, Loader, MemoryConfig, Overrides
 #[non_exhaustive]
 pub struct Settings {
     pub(super) config: Config,
-    #[doc(hidden)]
     pub buckets: BucketMap,
-    #[doc(hidden)]
     pub failover: FailoverConfig,
-    #[doc(hidden)]
     pub memory: MemoryConfig,
-    #[doc(hidden)]
     pub redis_port: RedisPortConfig,
     /// Whether `limits.value_bytes_max` is higher in transactional buckets, because the configuration does not set it.
     pub(super) is_value_limit_auto: bool,
@@ -49,7 +45,6 @@ impl Settings {
     }
 
     /// The limits in a kind of bucket. A transactional one has no siblings, so one value may fill a whole object.
-    #[doc(hidden)]
     pub fn limits(&self, is_transactional: bool) -> Limits {
         let mut limits = self.config.node.limits.object.clone();
         if is_transactional && self.is_value_limit_auto {

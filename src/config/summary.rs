@@ -11,7 +11,6 @@ use super::{ClusterConfig, Config, CoordinationKind, EngineKind, RedisPortConfig
 
 impl Settings {
     /// Like [`Config::warnings`], for all keys.
-    #[doc(hidden)]
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.config.warnings_with(&self.redis_port);
         let zero = self.buckets.get(DEFAULT_BUCKET).map(|default| default.database_zero);

@@ -73,7 +73,6 @@ impl Timing {
     }
 
     /// How long one Redis command or transaction may work.
-    #[doc(hidden)]
     pub fn command_time_max(&self) -> Duration {
         4 * self.request_timeout()
     }

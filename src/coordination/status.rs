@@ -20,7 +20,6 @@ pub trait Status: Send + Sync {
     fn report(&self) -> ServiceReport;
 
     /// `None` unless this node has a working Raft replica.
-    #[doc(hidden)]
     fn election_report(&self) -> Option<ElectionReport> {
         None
     }

@@ -13,7 +13,6 @@ pub struct NodeId(pub u32);
 
 impl NodeId {
     /// IDs start at 1. A replaced store has no node, and a joining node may have no ID yet.
-    #[doc(hidden)]
     pub const NONE: NodeId = NodeId(0);
 }
 
@@ -43,7 +42,6 @@ pub struct ClusterId(pub u128);
 
 impl ClusterId {
     /// The first 32 bits, followed by zeros. They tell clusters apart, and prove nothing.
-    #[doc(hidden)]
     pub fn public_part(self) -> ClusterId {
         ClusterId(self.0 >> 96 << 96)
     }

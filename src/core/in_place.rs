@@ -4,7 +4,6 @@
 //! keeps the value on the stack until then, and copies it. These macros allocate first.
 
 /// `Vec::push`, for a `&mut Vec`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! push_in_place {
     ($list:expr, $value:expr) => {{
@@ -18,7 +17,6 @@ macro_rules! push_in_place {
 }
 
 /// `Box::new`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! box_in_place {
     ($value:expr) => {

@@ -84,7 +84,6 @@ pub struct Token(pub u64);
 
 impl Token {
     /// See [`Key::token`].
-    #[doc(hidden)]
     #[inline]
     pub fn of(bucket: &[u8], name: &[u8]) -> Token {
         let mut hash = Pieces::new();

@@ -24,7 +24,6 @@ pub mod anti_entropy;
 pub mod backoff;
 pub mod blob;
 pub mod bucket;
-#[doc(hidden)]
 pub mod collection;
 pub mod compat;
 pub mod containment;
@@ -59,7 +58,6 @@ pub mod sort;
 pub mod sync;
 pub mod topic_filter;
 pub mod transfer;
-#[doc(hidden)]
 pub mod value;
 pub mod version;
 pub mod yielding;

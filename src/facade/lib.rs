@@ -3,42 +3,34 @@
 //!
 //! **Application authors: start with [`client`].** It needs only tokio; depend on this crate with
 //! `default-features = false, features = ["client"]`. With the default `server` feature, [`testing`] runs a whole
-//! cluster inside a test.
-//!
-//! The other modules are the released parts of the crates that implement `kv-server` and `kv-cli`.
-//! `docs/internals/architecture.md` in the repository describes them.
+//! cluster inside a test, and [`api::process`] runs a node inside your program, with a [`config`].
 //!
 // Without its feature a module does not exist, so its link points to the module list.
 #![cfg_attr(not(feature = "client"), doc = "[`client`]: #modules")]
 #![cfg_attr(not(feature = "server"), doc = "[`testing`]: #modules")]
-
-#[cfg(all(feature = "mutants", not(tokio_unstable)))]
-compile_error!(
-    "the simulation needs RUSTFLAGS=\"--cfg tokio_unstable\": without it a panicking actor is silent and select! is random"
-);
+#![cfg_attr(not(feature = "server"), doc = "[`api::process`]: #modules")]
+#![cfg_attr(not(feature = "server"), doc = "[`config`]: #modules")]
 
 // Every item is re-exported by name, so that an item of an internal crate becomes public only by an edit here.
-pub mod core;
-#[cfg(feature = "fuzzing")]
-pub mod fuzzing;
-pub mod mutants;
-pub mod wire;
-
-#[cfg(feature = "server")]
-pub mod api;
 #[cfg(feature = "client")]
 pub mod client;
 #[cfg(feature = "server")]
-pub mod config;
-#[cfg(feature = "server")]
-pub mod coordination;
-#[cfg(feature = "server")]
-pub mod node;
-#[cfg(feature = "server")]
-pub mod storage;
-#[cfg(feature = "server")]
 pub mod testing;
 
+pub use kv_core::id::NodeId;
+
+/// A node inside your program.
 #[cfg(feature = "server")]
-pub use kv_coordination::coordination_suite;
-pub use kv_core::mutant;
+pub mod api {
+    /// Runs a node with its data directory, threads and signals.
+    pub mod process {
+        pub use kv_daemon::process::{RunError, run_until_with, run_with};
+        pub use kv_daemon::server::Server;
+    }
+}
+
+/// The configuration of a node. `config/reference.toml` in the repository explains every key.
+#[cfg(feature = "server")]
+pub mod config {
+    pub use kv_config::{Config, ConfigError, EngineKind, Loader, Overrides, Settings, StartMode, SyncPolicy};
+}

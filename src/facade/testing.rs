@@ -5,7 +5,7 @@
 //! Dropping the cluster stops the nodes and deletes their data.
 //!
 //! ```
-//! use kv::core::id::NodeId;
+//! use kv::NodeId;
 //! use kv::testing::Cluster;
 //!
 //! # #[tokio::main(flavor = "current_thread")]
@@ -27,4 +27,4 @@
 //!
 //! A thread cannot be killed, so these nodes always shut down cleanly. Testing a crash needs real processes.
 
-pub use kv_testing::{Builder, Cluster, ClusterError, free_addresses, wait_until_linked, wait_until_ready};
+pub use kv_testing::{Builder, Cluster, ClusterError};

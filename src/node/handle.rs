@@ -45,7 +45,6 @@ pub struct NodeHandle {
     pub replicas: Arc<Vec<Addr<Replica>>>,
     /// One per arbiter.
     pub pools: Arc<Vec<Addr<ConnectionPool>>>,
-    #[doc(hidden)]
     pub redis: Arc<RedisState>,
     pub mover: Addr<Mover>,
     pub reaper: Addr<Reaper>,
@@ -92,7 +91,6 @@ impl NodeHandle {
     /// Submits calls that are linearizable per key. Calls in flight at the same time may take effect in any order.
     ///
     /// A `Get` is answered with `Read`, and an `Edit` or a `Delete` without a context with `Edited`.
-    #[doc(hidden)]
     pub fn submit_ordered(&self, arbiter: usize, mut calls: Vec<OrderedCall>) {
         for OrderedCall { call, constraints, .. } in &mut calls {
             if call.forwarded.is_none() && constraints.hold_change().is_none() {

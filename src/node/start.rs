@@ -226,7 +226,6 @@ impl Node {
         Ok(Node { handle, repair, rebuild, hints, connection, services, tasks })
     }
 
-    #[doc(hidden)]
     pub fn services(&self) -> Arc<Services> {
         self.services.clone()
     }
@@ -248,7 +247,6 @@ impl Node {
     }
 
     /// Resolves with a description once the store is known to be permanently damaged.
-    #[doc(hidden)]
     pub async fn damaged(&self) -> String {
         loop {
             if let Some(damage) = self.services.engine.damage() {
@@ -260,7 +258,6 @@ impl Node {
 
     /// Resolves once other nodes have all readable data of the store, and requests its quarantine from `home`. The
     /// caller must then stop the node.
-    #[doc(hidden)]
     pub fn prepare_rebuild<'a>(&'a self, home: &'a SharedHome, damage: String) -> LocalBoxFuture<'a, ()> {
         Box::pin(async move {
             self.rebuild.prepare(&self.services, &self.hints, home, damage).await;

@@ -57,7 +57,6 @@ pub trait Home: Send {
     }
 
     /// The cluster of the store that was last quarantined here.
-    #[doc(hidden)]
     fn former_cluster(&self) -> Option<ClusterId> {
         None
     }
@@ -98,28 +97,23 @@ pub trait Home: Send {
     fn set_aside(&mut self, fresh: StoreId) -> Result<(), StorageError>;
 
     /// Like [`Home::set_aside`], for a store that was rolled back. It has passed nothing on to the other replicas.
-    #[doc(hidden)]
     fn set_aside_old_copy(&mut self, fresh: StoreId) -> Result<(), StorageError> {
         self.set_aside(fresh)
     }
 
     /// Whether [`Home::set_aside_old_copy`] has created this store.
-    #[doc(hidden)]
     fn replaces_old_copy(&self) -> bool {
         false
     }
 
     /// Asks the owner of this home to call [`Home::set_aside`] once the node has stopped, because the store is damaged.
-    #[doc(hidden)]
     fn request_quarantine(&mut self) {}
 
-    #[doc(hidden)]
     fn is_quarantine_requested(&self) -> bool {
         false
     }
 
     /// The disk space of the engine's files, whether or not they can be opened.
-    #[doc(hidden)]
     fn engine_bytes(&self) -> u64 {
         0
     }
@@ -128,31 +122,26 @@ pub trait Home: Send {
     fn open_engine(&mut self) -> Result<Arc<dyn Engine>, StorageError>;
 
     /// Whether [`Home::open_engine`] has failed only because the journals lack fsynced writes.
-    #[doc(hidden)]
     fn can_salvage(&self) -> bool {
         false
     }
 
     /// Keeps what is readable of the journals and moves the rest aside, so that the engine opens with a [`JournalCut`].
-    #[doc(hidden)]
     fn salvage(&mut self) -> Result<(), StorageError> {
         Ok(())
     }
 
     /// Known once the engine is open. It survives restarts until [`Home::clear_journal_cut`].
-    #[doc(hidden)]
     fn journal_cut(&self) -> Option<JournalCut> {
         None
     }
 
-    #[doc(hidden)]
     fn clear_journal_cut(&mut self) -> Result<(), StorageError> {
         Ok(())
     }
 
     /// Durably raises the format of the data directory to at least `format`, which older releases refuse. The engine
     /// rewrites the data of format 3 in the background.
-    #[doc(hidden)]
     fn raise_format(&mut self, _format: u64) -> Result<(), StorageError> {
         Ok(())
     }
@@ -172,7 +161,6 @@ pub trait Home: Send {
 
     /// Does [`Home::set_generation`] and [`Home::drop_coordination`], so that no crash leaves the old database in the
     /// new generation.
-    #[doc(hidden)]
     fn rejoin_coordination(&mut self, generation: u32) -> Result<(), StorageError> {
         self.set_generation(generation)?;
         self.drop_coordination()

@@ -38,7 +38,6 @@ pub mod memory;
 mod progress;
 
 pub use error::StorageError;
-#[doc(hidden)]
 pub use identity::FORMAT_MAX;
 
 /// The maximum key length. Keys must not be empty.
@@ -78,7 +77,6 @@ impl Batch {
     }
 
     /// The size of the keys and values.
-    #[doc(hidden)]
     pub fn bytes(&self) -> usize {
         self.changes.iter().map(|(_, key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum()
     }
@@ -101,7 +99,6 @@ impl Batch {
 }
 
 /// The input of [`Engine::ingest`]: keys and values, in strictly ascending order of the keys.
-#[doc(hidden)]
 pub type SortedEntries<'a> = &'a mut dyn Iterator<Item = (Bytes, Bytes)>;
 
 /// The result of [`Ranges::scan_page`].
@@ -158,14 +155,12 @@ pub trait Ranges: Send + Sync {
     ) -> Result<Vec<(Bytes, Bytes)>, StorageError>;
 
     /// Reads one key. Unlike a scan, it need not read the older versions, which may be in a damaged block.
-    #[doc(hidden)]
     fn lookup(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         Ok(self.scan(space, key, None, 1)?.pop().filter(|(found, _)| found == key).map(|(_, value)| value))
     }
 
     /// Like [`Ranges::scan`], but an engine that reads from a disk also limits the bytes, and the removed entries that
     /// it passes. A page may therefore be short or empty before the end of the range.
-    #[doc(hidden)]
     fn scan_page(
         &self,
         space: Space,
@@ -180,7 +175,6 @@ pub trait Ranges: Send + Sync {
 
     /// Like [`Ranges::scan_page`], and ends with the entry that reaches `bytes_max`. Each scan begins with a search of
     /// every run of tables, so a long read should use this with a high `limit`.
-    #[doc(hidden)]
     fn scan_bytes(
         &self,
         space: Space,
@@ -203,7 +197,6 @@ pub trait Ranges: Send + Sync {
 
     /// Like [`Ranges::scan_page`], without the entries that corruption makes unreadable. It is slow, so use it only
     /// after a scan has failed.
-    #[doc(hidden)]
     fn scan_readable(
         &self,
         space: Space,
@@ -239,21 +232,18 @@ pub trait Engine: Ranges + 'static {
 
     /// Like [`Engine::apply`], but returns `None` and applies nothing if it might wait for a flush, a compaction or an
     /// fsync.
-    #[doc(hidden)]
     fn try_apply(&self, _batch: &Batch) -> Option<Result<(), StorageError>> {
         None
     }
 
     /// Like [`Engine::apply`], but may use the disk space that the engine keeps free. It is for the few small batches
     /// that a node must store in order to serve reads.
-    #[doc(hidden)]
     fn apply_from_reserve(&self, batch: Batch) -> Result<(), StorageError> {
         self.apply(batch)
     }
 
     /// Adds many entries much faster than batches would. Their keys must start with `prefix`, under which no key has
     /// ever been written. It is not atomic, and delays other writes while it ends.
-    #[doc(hidden)]
     fn ingest(&self, space: Space, _prefix: &[u8], entries: SortedEntries) -> Result<(), StorageError> {
         for (key, value) in entries {
             self.apply(Batch { changes: vec![(space, key, Some(value))] })?;
@@ -269,7 +259,6 @@ pub trait Engine: Ranges + 'static {
     fn snapshot(&self) -> Result<Box<dyn Ranges>, StorageError>;
 
     /// A snapshot that may lack the reap queue and the Raft logs, and so keeps less.
-    #[doc(hidden)]
     fn snapshot_without_queues(&self) -> Result<Box<dyn Ranges>, StorageError> {
         self.snapshot()
     }
@@ -293,55 +282,46 @@ pub trait Engine: Ranges + 'static {
     fn disk_bytes(&self) -> u64;
 
     /// Like [`Engine::get`], but returns `None` instead of waiting for the disk or failing.
-    #[doc(hidden)]
     fn try_get(&self, space: Space, key: &[u8]) -> Option<Option<Bytes>> {
         if self.has_slow_reads() { None } else { self.get(space, key).ok() }
     }
 
     /// Like [`Engine::get`] or, unless it `may_wait`, [`Engine::try_get`]. It needs little memory whatever the size of
     /// the value, so many calls can run at once.
-    #[doc(hidden)]
     fn prefetch(&self, space: Space, key: &[u8], may_wait: bool) -> Option<Prefetched> {
         let found = if may_wait { self.get(space, key).ok() } else { self.try_get(space, key) };
         found.map(Prefetched::Value)
     }
 
     /// Whether recent reads have needed the disk. An event loop should then leave scans to other threads.
-    #[doc(hidden)]
     fn has_slow_reads(&self) -> bool {
         false
     }
 
     /// Whether a long series of writes should wait, before the throttle delays the writes of requests too. Compactions
     /// run at full speed while a caller keeps getting `true`.
-    #[doc(hidden)]
     fn defer_bulk_write(&self) -> bool {
         false
     }
 
     /// Whether the disk had lost synced batches when the engine was opened, and may have kept a part of them.
-    #[doc(hidden)]
     fn has_partial_batches(&self) -> bool {
         false
     }
 
     /// Names a file that is permanently damaged, once one is known. Such an engine eventually rejects all writes.
-    #[doc(hidden)]
     fn damage(&self) -> Option<String> {
         None
     }
 
     /// Declares that no key with this prefix has ever been written. Until the engine is opened again, damage to the
     /// data written so far then does not affect reads within the prefix. No such prefix may begin with another.
-    #[doc(hidden)]
     fn note_new_prefix(&self, _space: Space, _prefix: &[u8]) {}
 
-    #[doc(hidden)]
     fn has_snapshots(&self) -> bool {
         false
     }
 
-    #[doc(hidden)]
     fn usage(&self) -> EngineUsage {
         EngineUsage::default()
     }

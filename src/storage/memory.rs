@@ -117,7 +117,6 @@ impl MemoryDisk {
     }
 
     /// Sets the free space that the disk reports, which is unknown by default.
-    #[doc(hidden)]
     pub fn set_free_bytes(&self, bytes: u64) {
         lock(&self.state).free_bytes = Some(bytes);
     }

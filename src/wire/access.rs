@@ -34,7 +34,6 @@ impl Secret {
     }
 
     /// Removes what a file or a copy from a terminal adds. The outer spaces of a password are part of it.
-    #[doc(hidden)]
     pub fn from_input(text: &str) -> Secret {
         let is_generated = hex::decode_to_slice(text.trim(), &mut [0; 32]).is_ok();
         Secret(if is_generated { text.trim() } else { text.trim_matches(['\r', '\n']) }.into())
@@ -59,7 +58,6 @@ pub struct Login {
 }
 
 /// What `requirepass` or `resp.password` stands for.
-#[doc(hidden)]
 pub fn passwords_of(password: Option<&str>) -> Passwords {
     password.map_or(Passwords::Any, |password| Passwords::Listed(vec![Secret(password.into()).digest()]))
 }

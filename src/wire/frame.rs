@@ -192,7 +192,6 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Like [`FrameReader::read`], but also returns after input that completes no message.
-    #[doc(hidden)]
     pub async fn read_some(&mut self, messages: &mut Vec<Bytes>) -> io::Result<bool> {
         if self.split(messages)? {
             return Ok(true);
@@ -217,7 +216,6 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Whether the last read ended with a part of a message.
-    #[doc(hidden)]
     pub fn is_inside_message(&self) -> bool {
         !self.buffer.is_empty() || self.splitter.mid_message()
     }

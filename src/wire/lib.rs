@@ -27,7 +27,6 @@ pub mod handshake;
 mod happy_eyeballs;
 pub mod heartbeat;
 pub mod history;
-#[doc(hidden)]
 pub mod index;
 pub mod join;
 pub mod list;
@@ -38,23 +37,19 @@ pub mod password;
 pub mod peer;
 pub mod progress;
 pub mod proof;
-#[doc(hidden)]
 pub mod publication;
 pub mod relay;
 pub mod release;
 pub mod report;
-#[doc(hidden)]
 pub mod resharding;
 pub mod resolver;
 pub mod restore;
-#[doc(hidden)]
 pub mod sample;
 pub mod servers;
 pub mod sizes;
 pub mod stranger;
 pub mod tls;
 pub mod tree;
-#[doc(hidden)]
 pub mod workload;
 mod writer;
 pub mod zones;

@@ -236,10 +236,8 @@ pub enum ToReplica {
     /// Confirms [`ToCoordinator::Drained`], so that the receiver can close the link. Since version 4.
     DrainedAck,
     /// Any [`PeerRequest`]. Answered by [`ToCoordinator::Redis`], if at all. Since version 4.
-    #[doc(hidden)]
     Redis { id: u64, request: PeerRequest },
     /// Requests the node's status and traffic. Answered by [`ToCoordinator::Sample`]. Since version 4.
-    #[doc(hidden)]
     Sample { id: u64 },
 }
 
@@ -418,10 +416,8 @@ pub enum ToCoordinator {
     /// the rest may be sent elsewhere. Sent once, unasked. Since version 4.
     Drained,
     /// The answer to [`ToReplica::Redis`].
-    #[doc(hidden)]
     Redis { id: u64, response: PeerResponse },
     /// The answer to [`ToReplica::Sample`].
-    #[doc(hidden)]
     Sample { id: u64, sample: Box<Sample> },
 }
 

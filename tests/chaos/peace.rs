@@ -4,10 +4,10 @@
 
 use std::time::{Duration, Instant};
 
-use kv::client::Client;
-use kv::core::id::{NodeId, StoreId};
-use kv::core::key::Key;
-use kv::wire::report::{Inspect, Inspection, StatusReport};
+use kv::client::{Client};
+use kv_core::id::{NodeId, StoreId};
+use kv_core::key::{Key};
+use kv_wire::report::{Inspect, Inspection, StatusReport};
 use kv_test_support::inspection::healthy_ring;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -83,7 +83,7 @@ pub async fn holdings(client: &Client, key: &Key) -> Result<Vec<Holding>, String
         other => return Err(format!("who holds {key}: {other:?}")),
     };
     let ring = &client.ring().ring;
-    let holding = |replica: kv::wire::report::ReplicaReport| {
+    let holding = |replica: kv_wire::report::ReplicaReport| {
         let store = ring.node(replica.node).ok_or_else(|| format!("node {} is not in the ring", replica.node))?.store;
         let held = replica.holds.map_err(|error| format!("{key} at node {}: {error}", replica.node))?;
         Ok(Holding { store, is_owner: replica.owner, object: held.map(|held| format!("{held:?}")) })

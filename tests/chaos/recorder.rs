@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use kv::client::{ClientError, Failure};
-use kv::core::key::Key;
+use kv_core::key::{Key};
 use kv_checkers::history::{Call, ClientId, History, Micros, OperationId, Outcome, Quorums, What, WriteId};
 
 /// Request statistics.
@@ -156,7 +156,7 @@ fn kind(error: &ClientError, is_sloppy: bool) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use kv::core::id::StoreId;
+    use kv_core::id::{StoreId};
     use kv_checkers::history::Covering;
     use kv_checkers::invariants;
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv::client::{Client, ClientError};
-use kv::core::id::NodeId;
-use kv::core::key::Key;
-use kv::testing::wait_until_ready;
+use kv_core::id::{NodeId};
+use kv_core::key::{Key};
+use kv_testing::{wait_until_ready};
 use kv_checkers::history::{Call, ClientId, Quorums, What, WriteId};
 use kv_checkers::invariants;
 use kv_test_support::process::{Cluster, Setup};

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv::client::{BlindWrite, Client, ClientError, Context, QuorumSize};
-use kv::core::key::Key;
+use kv_core::key::{Key};
 use kv_checkers::history::{Call, ClientId, Covering, OperationId, Quorums, WriteId};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

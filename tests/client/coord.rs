@@ -1,7 +1,7 @@
 //! `kv-cli coord` and `kv-cli bucket`, asked once each.
 
-use kv::core::id::{NodeId, StoreId};
-use kv::wire::report::{KeeperRole, NookeeperReport, ParticipantReport, ServiceReport, SessionReport};
+use kv_core::id::{NodeId, StoreId};
+use kv_wire::report::{KeeperRole, NookeeperReport, ParticipantReport, ServiceReport, SessionReport};
 use serde_json::json;
 
 use crate::client::fake_node::FakeCluster;
@@ -100,7 +100,7 @@ async fn a_node_without_a_session_is_passed_over() {
     assert_eq!((code(&alone), stdout(&alone)), (3, ""));
     assert!(stderr(&alone).contains("is not connected to the coordination service"), "{alone:?}");
     assert!(stderr(&alone).contains("coord status --all"), "{alone:?}");
-    let service = kv::coordination::local::Local::new();
+    let service = kv_coordination::local::Local::new();
     cluster.nodes[2].open_session(&service).await;
     assert_eq!(code(&cli(&cluster, &["coord", "create", "/a"]).await), 0);
 }

@@ -1,10 +1,10 @@
 //! Which node is asked: the ring, its owners, and what happens when it changes.
 
 use kv::client::{Client, ClientError, Failure};
-use kv::core::bucket::Bucket;
-use kv::core::id::NodeId;
-use kv::core::key::Key;
-use kv::wire::report::{Inspect, Inspection};
+use kv_core::compat::{Bucket};
+use kv_core::id::{NodeId};
+use kv_core::key::{Key};
+use kv_wire::report::{Inspect, Inspection};
 use kv_test_support::wait::until_true;
 
 use crate::client::fake_node::{CLUSTER, FakeCluster, Reaction, spread};

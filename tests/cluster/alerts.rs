@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::{Command, Stdio};
 
-use kv::testing::free_addresses;
+use kv_testing::{free_addresses};
 use kv_test_support::cli::{cli, cli_json};
 use kv_test_support::http::Http;
 use kv_test_support::load::Load;

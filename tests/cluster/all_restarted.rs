@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use kv::client::{Client, ClientError, Failure};
-use kv::core::request::Kind;
-use kv::wire::tree::{TreeAnswer, TreeRequest};
+use kv_core::request::{Kind};
+use kv_wire::tree::{TreeAnswer, TreeRequest};
 use kv_test_support::inspection::{leader, service, status};
 use kv_test_support::load::{Load, lost};
 use kv_test_support::process::{Cluster, Setup};

@@ -5,10 +5,10 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 use std::process::Stdio;
 
-use kv::client::Client;
-use kv::storage::fjall::{FjallEngine, Settings};
-use kv::storage::{Batch, Engine, Ranges, Space};
-use kv::wire::report::{Inspect, Inspection};
+use kv::client::{Client};
+use kv_storage::fjall::{FjallEngine, Settings};
+use kv_storage::{Batch, Engine, Ranges, Space};
+use kv_wire::report::{Inspect, Inspection};
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::process::Setup;

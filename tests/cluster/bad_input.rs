@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use kv::client::{Client, ClientError, Context, Failure, Put};
-use kv::core::key::Key;
-use kv::core::request::{Operation, Options};
-use kv::wire::frame::{FrameLimits, FrameReader};
-use kv::wire::handshake::{Hello, Refusal, VERSIONS, Welcome};
-use kv::wire::message::{ToClient, ToNode};
-use kv::wire::tls::Transport;
+use kv_core::key::{Key};
+use kv_core::request::{Operation, Options};
+use kv_wire::frame::{FrameLimits, FrameReader};
+use kv_wire::handshake::{Hello, Refusal, VERSIONS, Welcome};
+use kv_wire::message::{ToClient, ToNode};
+use kv_wire::tls::{Transport};
 use kv_test_support::native::{Native, framed, greet, hello};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::{until, until_true};
@@ -145,7 +145,7 @@ async fn who_takes_one_port_for_another_is_told_which_it_is() {
     const POST: &[u8] = b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET smuggled x\r\n";
     const REDIS: &[u8] = b"*1\r\n$4\r\nPING\r\n";
     const TLS: &[u8] = b"\x16\x03\x01\x00\x05\x01\x00\x00\x01\x00";
-    let [http, redis] = <[String; 2]>::try_from(kv::testing::free_addresses(2).unwrap()).unwrap();
+    let [http, redis] = <[String; 2]>::try_from(kv_testing::free_addresses(2).unwrap()).unwrap();
     let own = format!("[http]\nlisten = \"{http}\"\n[resp]\nlisten = \"{redis}\"\n");
     let cluster = Cluster::start_with(Setup { nodes: 1, own, ..Setup::default() }).await;
     let native = cluster.address(1);
@@ -168,7 +168,7 @@ async fn who_takes_one_port_for_another_is_told_which_it_is() {
         let error = Client::connect([address]).await.err().expect("it is no native port").to_string();
         assert!(error.contains(protocol) && error.contains("`listen`"), "{error}");
         // The dialer that nodes use reports the same error.
-        let dialled = kv::wire::dial::dial(address, &hello(), Duration::from_secs(5), &Transport::default()).await;
+        let dialled = kv_wire::dial::dial(address, &hello(), Duration::from_secs(5), &Transport::default()).await;
         assert!(dialled.unwrap_err().to_string().contains(protocol));
     }
 }
@@ -232,7 +232,7 @@ async fn half_open_and_slow_connections_are_closed_in_time() {
     assert!(start.elapsed() < Duration::from_millis(100) * greeting.len() as u32, "it could greet to the end");
     let mut slow = Native::connect(address).await;
     let long = Operation::Get { key: Key::bare(vec![b'k'; 1000]) };
-    let request = kv::core::request::Request { operation: long, options: Options::default() };
+    let request = kv_core::request::Request { operation: long, options: Options::default() };
     let call = framed(&vec![ToNode::Call { id: 1, epoch: None, request }]);
     drip(slow.socket(), &call).await;
     logged(&cluster, 1, "idle (limits.idle_timeout_ms)").await;
@@ -249,7 +249,7 @@ async fn unread_large_values_do_not_pile_up() {
     let mut operations = vec![Operation::Get { key: Key::bare("large") }; READS];
     operations.push(Operation::Delete { key: Key::bare("marker"), context: None });
     let requests =
-        operations.into_iter().map(|operation| kv::core::request::Request { operation, options: Options::default() });
+        operations.into_iter().map(|operation| kv_core::request::Request { operation, options: Options::default() });
     let calls = Vec::from_iter((1..).zip(requests).map(|(id, request)| ToNode::Call { id, epoch: None, request }));
     let mut slow = Native::connect(nodes.cluster.address(1)).await;
     slow.socket().write_all(&framed(&calls)).await.unwrap();
@@ -306,7 +306,7 @@ async fn what_cannot_be_done_is_refused_and_nothing_is_stored() {
     let read = client.get("k").r(4).await.unwrap_err();
     assert_eq!(read, ClientError::Failure(Failure::Invalid("r=4, but only n=3 replicas are used".into())));
 
-    let limits = kv::core::limits::Limits::default();
+    let limits = kv_core::limits::Limits::default();
     let over = |what: &str, limit: u32| Failure::TooLarge {
         what: what.into(),
         bytes: u64::from(limit) + 1,

@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use kv::testing::free_addresses;
-use kv::wire::tls::{Authority, Holder, Tls, Transport};
+use kv_testing::{free_addresses};
+use kv_wire::tls::{Authority, Holder, Tls, Transport};
 use kv_test_support::http::Http;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::resp::Redis;

@@ -1,7 +1,7 @@
 //! A node and a copy of its data directory run at the same time.
 
-use kv::core::id::{NodeId, StoreId};
-use kv::wire::report::StoreFate;
+use kv_core::id::{NodeId, StoreId};
+use kv_wire::report::{StoreFate};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, fates, status};

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
 
-use kv::testing::free_addresses;
+use kv_testing::{free_addresses};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::cli::Cli;
 use kv_test_support::process::{Cluster, Setup};

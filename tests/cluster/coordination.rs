@@ -5,9 +5,9 @@
 use std::time::{Duration, Instant};
 
 use kv::client::{Client, ClientError};
-use kv::coordination::local::Local;
-use kv::testing::free_addresses;
-use kv::wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
+use kv_coordination::local::{Local};
+use kv_testing::{free_addresses};
+use kv_wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
 use kv_test_support::wait::{patient, until_true, within};
 use tokio::task::JoinHandle;
 

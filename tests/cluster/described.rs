@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use kv::testing::free_addresses;
+use kv_testing::{free_addresses};
 use kv_test_support::libraries::{SCRIPTS, command, libraries};
 use kv_test_support::process::{Cluster, Setup};
 use serde_json::Value;

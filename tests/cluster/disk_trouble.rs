@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::storage::disk::free_bytes;
-use kv::storage::fjall::{FjallEngine, Settings};
-use kv::storage::{Batch, Engine, Space};
-use kv::wire::report::{Inspect, Inspection};
+use kv::client::{Client};
+use kv_core::id::{NodeId};
+use kv_storage::disk::{free_bytes};
+use kv_storage::fjall::{FjallEngine, Settings};
+use kv_storage::{Batch, Engine, Space};
+use kv_wire::report::{Inspect, Inspection};
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{counter, hints, locate, status};
 use kv_test_support::load::{Load, lost};

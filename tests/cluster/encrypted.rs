@@ -6,11 +6,11 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kv::client::{Builder, Client};
-use kv::core::id::{ClusterId, NodeId, Start, StoreId};
-use kv::testing::free_addresses;
-use kv::wire::dial::dial;
-use kv::wire::handshake::{Hello, Keeper, Role};
-use kv::wire::tls::{Authority, Holder, Tls, Transport};
+use kv_core::id::{ClusterId, NodeId, Start, StoreId};
+use kv_testing::{free_addresses};
+use kv_wire::dial::{dial};
+use kv_wire::handshake::{Hello, Keeper, Role};
+use kv_wire::tls::{Authority, Holder, Tls, Transport};
 use kv_test_support::inspection::until_leased_and_linked;
 use kv_test_support::libraries::installed;
 use kv_test_support::load::{Load, lost};

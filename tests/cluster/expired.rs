@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kv::client::{BlindWrite, Client};
-use kv::testing::{Cluster, free_addresses};
+use kv_testing::{Cluster, free_addresses};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::http::Http;
 use kv_test_support::in_process;

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::process::{Command, Stdio};
 
 use ::redis::{Connection, Value};
-use kv::testing::free_addresses;
+use kv_testing::{free_addresses};
 use kv_test_support::cli::{assert_reports, cli};
 use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::programs::{Process, run};

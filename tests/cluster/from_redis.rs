@@ -10,7 +10,7 @@ use std::process::Command;
 use std::{fs, io, thread};
 
 use ::redis::{Connection, Pipeline, Value, cmd, pipe};
-use kv::testing::free_addresses;
+use kv_testing::{free_addresses};
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::{Process, named_by, run};

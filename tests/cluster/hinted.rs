@@ -2,9 +2,9 @@
 
 use std::time::Instant;
 
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::wire::report::{HintsReport, Inspect, Inspection};
+use kv::client::{Client};
+use kv_core::id::{NodeId};
+use kv_wire::report::{HintsReport, Inspect, Inspection};
 use kv_test_support::inspection::{counter_sum, hints};
 use kv_test_support::moving::{are_where_they_belong, fill};
 use kv_test_support::numbers::number;

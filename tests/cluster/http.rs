@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use kv::client::Put;
-use kv::config::Config;
-use kv::core::id::NodeId;
-use kv::testing::Cluster;
+use kv::client::{Put};
+use kv_config::{Config};
+use kv_core::id::{NodeId};
+use kv_testing::{Cluster};
 use kv_test_support::http::{Http, Response};
 use kv_test_support::in_process;
 use kv_test_support::resp::Redis;

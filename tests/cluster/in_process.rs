@@ -1,8 +1,8 @@
 //! Tests of `kv::testing::Cluster`, the in-process cluster for application tests.
 
 use kv::client::{ClientError, Failure};
-use kv::core::id::NodeId;
-use kv::testing::{Cluster, ClusterError, free_addresses};
+use kv_core::id::{NodeId};
+use kv_testing::{Cluster, ClusterError, free_addresses};
 use kv_test_support::http::Http;
 use kv_test_support::resp::Redis;
 

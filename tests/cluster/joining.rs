@@ -1,7 +1,7 @@
 //! A node joins the cluster knowing only the address of one member.
 
-use kv::core::id::NodeId;
-use kv::wire::report::{ClusterReport, KeeperRole, Liveness, MemberReport};
+use kv_core::id::{NodeId};
+use kv_wire::report::{ClusterReport, KeeperRole, Liveness, MemberReport};
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, locate, nookeeper, roles, status};
 use kv_test_support::native::Native;

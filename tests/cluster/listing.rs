@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv::client::{BlindWrite, Client, ClientError, Failure, Get, Put};
-use kv::core::id::NodeId;
-use kv::core::listing::PAGE_BYTES_MAX;
+use kv_core::id::{NodeId};
+use kv_core::listing::{PAGE_BYTES_MAX};
 use kv_test_support::cli::Cli;
 use kv_test_support::load::Load;
 use kv_test_support::process::{Cluster, Setup};
@@ -179,8 +179,8 @@ async fn a_page_is_bounded_in_keys_and_bytes() {
 
 #[tokio::test]
 async fn too_many_listings_at_once_wait_for_each_other() {
-    let one = |config: &mut kv::config::Config| config.node.limits.listings_max = 1;
-    let cluster = kv::testing::Cluster::builder().configure(one).start().await.unwrap();
+    let one = |config: &mut kv_config::Config| config.node.limits.listings_max = 1;
+    let cluster = kv_testing::Cluster::builder().configure(one).start().await.unwrap();
     let client = cluster.client().await.unwrap();
     put_all(&client, (0..300).map(|i| Put::new(format!("key-{i}"), "v")).collect(), AT_ONCE).await;
     let mut listings = JoinSet::new();

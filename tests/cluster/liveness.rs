@@ -2,8 +2,8 @@
 
 use std::sync::mpsc;
 
-use kv::coordination::local::Local;
-use kv::testing::free_addresses;
+use kv_coordination::local::{Local};
+use kv_testing::{free_addresses};
 use kv_test_support::http::Http;
 
 use crate::cluster::embedded::{Node, config};

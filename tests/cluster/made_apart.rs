@@ -1,8 +1,8 @@
 //! Two separately bootstrapped clusters with the same name never merge, and a node that has lost its disk starts no
 //! second one.
 
-use kv::core::id::ClusterId;
-use kv::wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
+use kv_core::id::{ClusterId};
+use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, roles, status};
@@ -73,7 +73,7 @@ async fn a_member_of_one_cannot_join_the_other() {
         cluster: Some(ClusterId(1)),
         generation: 0,
         node: Some(shown.node),
-        start: kv::core::id::Start { store: shown.store, number: 1, nonce: 1 },
+        start: kv_core::id::Start { store: shown.store, number: 1, nonce: 1 },
         address: first.address(1).into(),
     };
     let (welcome, _) = greet(second.address(1), &Hello::new(Some("test".into()), Role::Keeper(keeper))).await;

@@ -10,8 +10,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use kv::client::Client;
-use kv::testing::free_addresses;
+use kv::client::{Client};
+use kv_testing::{free_addresses};
 use kv_test_support::libraries;
 use kv_test_support::skip::skip;
 use kv_test_support::wait::{until, until_true};

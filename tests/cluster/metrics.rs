@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use kv::node::stats::{Latency, Size};
-use kv::testing::Cluster;
-use kv::wire::tls::Tls;
+use kv_node::stats::{Latency, Size};
+use kv_testing::{Cluster};
+use kv_wire::tls::{Tls};
 use kv_test_support::cli::cli;
 use kv_test_support::http::Http;
 use kv_test_support::in_process;

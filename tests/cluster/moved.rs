@@ -2,17 +2,17 @@
 //! real; the test controls what the other three reply, and when.
 
 use bytes::Bytes;
-use kv::client::Client;
-use kv::coordination::local::Local;
-use kv::core::id::{Epoch, NodeId};
-use kv::core::key::Key;
-use kv::core::request::{Answer, Failure, Operation, Options};
-use kv::core::ring::{Motion, Slice};
-use kv::core::version::{Actor, Dot, Object, from_wall_us};
-use kv::testing::free_addresses;
-use kv::wire::frame::{FrameLimits, FrameReader, GREETING};
-use kv::wire::handshake::{Hello, Role, VERSIONS, Welcome};
-use kv::wire::message::{ReplicaError, ToCoordinator, ToReplica};
+use kv::client::{Client};
+use kv_coordination::local::{Local};
+use kv_core::id::{Epoch, NodeId};
+use kv_core::key::{Key};
+use kv_core::request::{Answer, Failure, Operation, Options};
+use kv_core::ring::{Motion, Slice};
+use kv_core::version::{Actor, Dot, Object, from_wall_us};
+use kv_testing::{free_addresses};
+use kv_wire::frame::{FrameLimits, FrameReader, GREETING};
+use kv_wire::handshake::{Hello, Role, VERSIONS, Welcome};
+use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_test_support::inspection::{counter, until_leased_and_linked};
 use kv_test_support::native::{Native, framed};
 use kv_test_support::ring::change;
@@ -128,7 +128,7 @@ async fn serve(
                 }
                 let mut pongs = vec![];
                 for frame in frames.drain(..) {
-                    for message in kv::wire::frame::decode::<Vec<ToReplica>>(&frame)? {
+                    for message in kv_wire::frame::decode::<Vec<ToReplica>>(&frame)? {
                         match message {
                             ToReplica::Ping(beat) => pongs.push(ToCoordinator::Pong(beat)),
                             ToReplica::Store { .. } | ToReplica::Fetch { .. } | ToReplica::Forward { .. } => {
@@ -334,7 +334,7 @@ async fn write_behind_an_unreadable_version(is_third_readable: bool) -> (Result<
         };
         match request {
             ToReplica::Fetch { id, .. } => {
-                let object = kv::wire::message::Object(newer.encode());
+                let object = kv_wire::message::Object(newer.encode());
                 let result = is_readable.then_some(Some(object)).ok_or(ReplicaError::Unreadable("test".into()));
                 peer.answer(ToCoordinator::Fetched { id, leased: true, result });
             }

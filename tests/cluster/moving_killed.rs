@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::wire::report::{Inspect, Inspection, TransfersReport};
+use kv::client::{Client};
+use kv_core::id::{NodeId};
+use kv_wire::report::{Inspect, Inspection, TransfersReport};
 use kv_test_support::inspection::leader;
 use kv_test_support::load::Load;
 use kv_test_support::moving::{
@@ -51,7 +51,7 @@ async fn with_a_death(strike: impl AsyncFnOnce(&mut Cluster, &Client, u32)) -> (
     strike(&mut nodes, &client, from).await;
     let after = until("the copying goes on", async || {
         let report = transfers(&client).await?;
-        let more = |copy: &kv::wire::report::TransferReport| {
+        let more = |copy: &kv_wire::report::TransferReport| {
             let earlier = before.arriving.iter().find(|b| b.partition == copy.partition && b.from == copy.from);
             earlier.is_some_and(|earlier| earlier.bytes > 0 && copy.bytes > earlier.bytes)
         };

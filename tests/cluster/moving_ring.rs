@@ -4,11 +4,11 @@
 //! There are four nodes and two primaries per partition. A change replaces both primaries, so a write needs all four
 //! nodes while the change is in progress.
 
-use kv::client::Client;
-use kv::config::SyncPolicy;
-use kv::core::ring::{Motion, Slice};
-use kv::testing::Cluster;
-use kv::wire::tree::TreeRequest;
+use kv::client::{Client};
+use kv_config::{SyncPolicy};
+use kv_core::ring::{Motion, Slice};
+use kv_testing::{Cluster};
+use kv_wire::tree::{TreeRequest};
 use kv_test_support::inspection::counter_sum;
 use kv_test_support::load::{Done, Load, lost};
 use kv_test_support::ring::change;

@@ -1,7 +1,7 @@
 //! Runs the Python client that was written from `docs/reference/protocol.md`.
 
-use kv::config::SyncPolicy;
-use kv::testing::Cluster;
+use kv_config::{SyncPolicy};
+use kv_testing::{Cluster};
 use kv_test_support::libraries::libraries;
 
 use crate::cluster::clients::run_with;

@@ -1,6 +1,6 @@
 //! A node that has not joined its cluster yet responds on every port with what it is waiting for.
 
-use kv::wire::handshake::{Refusal, Welcome};
+use kv_wire::handshake::{Refusal, Welcome};
 use kv_test_support::http::Http;
 use kv_test_support::native::{greet, hello};
 use kv_test_support::process::{Cluster, Setup};

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-use kv::core::id::NodeId;
+use kv_core::id::{NodeId};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::load::{Load, lost};
 use kv_test_support::process::{Cluster, Setup};
@@ -27,7 +27,7 @@ async fn a_port_in_use_names_the_configuration_key() {
 #[tokio::test]
 async fn a_data_directory_is_of_one_process_and_one_node() {
     let mut cluster = Cluster::start().await;
-    let elsewhere = kv::testing::free_addresses(1).unwrap().remove(0);
+    let elsewhere = kv_testing::free_addresses(1).unwrap().remove(0);
     let (code, log) = cluster.run_to_its_end(1, &["--listen", &elsewhere]).await;
     assert_eq!(code, Some(1));
     assert!(log.contains(&format!("is in use by process {}", cluster.pid(1))), "{log}");
@@ -124,7 +124,7 @@ async fn the_script_of_make_cluster_stops_all_with_one_ctrl_c() {
     let cluster = Cluster::prepare(Setup { all_protocols: true, ..Setup::default() });
     let mut script = Script::start(&cluster);
     let servers = cluster.ids().into_iter().map(|id| (NodeId(id), cluster.address(id).to_string())).collect();
-    kv::testing::wait_until_linked(&servers, std::time::Duration::from_secs(30)).await.unwrap();
+    kv_testing::wait_until_linked(&servers, std::time::Duration::from_secs(30)).await.unwrap();
     cluster.client().await.put("foo", "bar").w(3).await.unwrap();
     let url = format!("Redis clients connect to redis://{}", cluster.redis_addresses[&1]);
     until("the announcement", async || fs::read_to_string(cluster.path("script.log")).unwrap().find(&url)).await;

@@ -1,10 +1,10 @@
 //! A node is paused for longer than its session timeout. On resuming, it must treat its lease as expired for queued
 //! requests, even before it is notified of the expiry.
 
-use kv::core::bucket::QuorumSize;
-use kv::core::id::NodeId;
-use kv::core::key::Key;
-use kv::core::request::{Answer, Failure, Kind, Operation, Options};
+use kv_core::bucket::{QuorumSize};
+use kv_core::id::{NodeId};
+use kv_core::key::{Key};
+use kv_core::request::{Answer, Failure, Kind, Operation, Options};
 use kv_test_support::inspection::service;
 use kv_test_support::native::Native;
 use kv_test_support::process::{Cluster, Setup};

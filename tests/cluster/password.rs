@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use kv::client::Client;
-use kv::core::id::{ClusterId, NodeId, Start, StoreId};
-use kv::wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
+use kv::client::{Client};
+use kv_core::id::{ClusterId, NodeId, Start, StoreId};
+use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::files;
 use kv_test_support::inspection::{cluster, roles};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use kv::testing::free_addresses;
+use kv_testing::{free_addresses};
 use kv_test_support::inspection::{cluster, status};
 use kv_test_support::process::Cluster;
 use kv_test_support::wait::until;
@@ -27,7 +27,7 @@ async fn stop_all(nodes: &mut Cluster) {
 }
 
 /// Starts all nodes and waits until they serve strict requests and the ring has their new addresses.
-async fn find_each_other(nodes: &mut Cluster, stores: &BTreeMap<u32, kv::core::id::StoreId>) {
+async fn find_each_other(nodes: &mut Cluster, stores: &BTreeMap<u32, kv_core::id::StoreId>) {
     nodes.ids().into_iter().for_each(|id| nodes.run(id));
     nodes.wait_until_ready().await;
     let client = nodes.client().await;

@@ -3,9 +3,9 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use kv::config::SyncPolicy;
-use kv::testing::{Cluster, free_addresses};
-use kv::wire::tls::{Authority, Holder, Tls};
+use kv_config::{SyncPolicy};
+use kv_testing::{Cluster, free_addresses};
+use kv_wire::tls::{Authority, Holder, Tls};
 use kv_test_support::cli::{cli, cli_json};
 use kv_test_support::files;
 use kv_test_support::http::Http;

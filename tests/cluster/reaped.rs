@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kv::client::Client;
-use kv::wire::report::{Inspect, Inspection};
+use kv::client::{Client};
+use kv_wire::report::{Inspect, Inspection};
 use kv_test_support::cli::Cli;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::until_true;
@@ -38,7 +38,7 @@ async fn reaped(cli: &Cli) {
 }
 
 async fn reaped_by(client: &Client, node: u32) -> u64 {
-    match client.inspect(kv::core::id::NodeId(node), Inspect::Tombstones(None)).await.unwrap() {
+    match client.inspect(kv_core::id::NodeId(node), Inspect::Tombstones(None)).await.unwrap() {
         Inspection::Tombstones(report) => report.reaped,
         other => panic!("{other:?}"),
     }
@@ -87,7 +87,7 @@ async fn a_fallback_that_was_away_with_the_old_value_keeps_the_tombstone() {
     cluster.wait_until_linked().await;
     let mut kept = vec![];
     for i in 0..KEYS {
-        let partition = ring.partition_of(&kv::core::key::Key::bare(key(i)));
+        let partition = ring.partition_of(&kv_core::key::Key::bare(key(i)));
         let owners: Vec<u32> = ring.owners(partition).map(|owner| owner.node.0).collect();
         // Node 4 is the fallback for this key.
         if owners.contains(&1) && !owners.contains(&4) {

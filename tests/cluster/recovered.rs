@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::wire::report::ClusterReport;
+use kv::client::{Client};
+use kv_core::id::{NodeId};
+use kv_wire::report::{ClusterReport};
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, nookeeper, roles, versions};
 use kv_test_support::load::{Load, lost};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use kv::client::{Client, Put, QuorumSize};
-use kv::core::id::NodeId;
-use kv::testing::Cluster;
-use kv::wire::report::{AntiEntropyReport, Inspect, Inspection, RepairReport};
+use kv_core::id::{NodeId};
+use kv_testing::{Cluster};
+use kv_wire::report::{AntiEntropyReport, Inspect, Inspection, RepairReport};
 use kv_test_support::inspection::{hints, versions};
 use kv_test_support::wait::{until, until_true};
 use tokio::task::JoinSet;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use kv::client::BlindWrite;
-use kv::config::SyncPolicy;
-use kv::testing::{Cluster, free_addresses};
-use kv::wire::tree::TreeRequest;
+use kv::client::{BlindWrite};
+use kv_config::{SyncPolicy};
+use kv_testing::{Cluster, free_addresses};
+use kv_wire::tree::{TreeRequest};
 use kv_test_support::in_process;
 use kv_test_support::inspection::counter;
 use kv_test_support::nodes::Nodes;
@@ -222,7 +222,7 @@ async fn batching_does_not_change_which_commands_need_a_majority() {
         .await
         .unwrap();
     for node in [2, 3] {
-        cluster.stop(kv::core::id::NodeId(node)).await.unwrap();
+        cluster.stop(kv_core::id::NodeId(node)).await.unwrap();
     }
     let mut redis = Redis::connect(&addresses[0]).await;
     until_true("a write on one replica", async || redis.ask("SET a 0").await == "OK").await;
@@ -632,7 +632,7 @@ async fn a_stopping_node_answers_what_it_has_read() {
     let mut redis = Redis::connect(&addresses[2]).await;
     redis.send(&encode("INCR n").repeat(50)).await;
     assert_eq!(redis.reply().await, Some(Reply::Integer(1)));
-    cluster.stop(kv::core::id::NodeId(3)).await.unwrap();
+    cluster.stop(kv_core::id::NodeId(3)).await.unwrap();
     let mut last = 1;
     while let Some(reply) = redis.reply().await {
         last += 1;

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kv::client::{Builder, Client, Value};
-use kv::wire::tree::TreeRequest;
+use kv_wire::tree::{TreeRequest};
 use kv_test_support::files;
 use kv_test_support::inspection::until_leased_and_linked;
 use kv_test_support::process::{Cluster, Setup};

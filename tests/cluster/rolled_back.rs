@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use kv::core::id::NodeId;
-use kv::wire::report::StoreFate;
+use kv_core::id::{NodeId};
+use kv_wire::report::{StoreFate};
 use kv_test_support::inspection::{cluster, fates, roles, status, versions};
 use kv_test_support::load::{Load, lost};
 use kv_test_support::moving::ended;

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::{fs, thread};
 
-use kv::testing::free_addresses;
+use kv_testing::{free_addresses};
 use kv_test_support::http::Http;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::{Process, named_by};

@@ -170,7 +170,7 @@ async fn a_cluster_with_a_node_of_the_previous_release_accepts_restored_streams(
     assert_eq!(cli(&mixed, "export"), cli(&source, "export"));
 }
 
-async fn backed_up(client: &Client) -> Vec<(kv::core::key::Key, bytes::Bytes)> {
+async fn backed_up(client: &Client) -> Vec<(kv_core::key::Key, bytes::Bytes)> {
     let (mut backup, mut objects) = (client.backup(&[]).await.unwrap(), vec![]);
     while let Some(page) = backup.next_page().await.unwrap() {
         objects.extend(page.objects);

@@ -1,7 +1,7 @@
 //! Two operators commit concurrently, and the rebalance is rolled back halfway.
 
 use kv::client::{Client, ClientError};
-use kv::wire::change::{ChangeAnswer, ChangeRequest};
+use kv_wire::change::{ChangeAnswer, ChangeRequest};
 use kv_test_support::load::Load;
 use kv_test_support::moving::{
     are_where_they_belong, change_that, ended, fill, is_known, join, loads, nothing_is_lost, plan,
@@ -13,9 +13,9 @@ const SLOW: &str = "[transfer]\nsweep_interval_ms = 1000\nbytes_per_s_max = 1310
 const NEW: u32 = 4;
 const FURTHER: u32 = 5;
 
-fn owners(client: &Client) -> Vec<Vec<kv::core::id::StoreId>> {
+fn owners(client: &Client) -> Vec<Vec<kv_core::id::StoreId>> {
     let ring = &client.ring().ring;
-    (0..ring.partitions()).map(|p| ring.slice(kv::core::id::Partition(p as u16)).owners).collect()
+    (0..ring.partitions()).map(|p| ring.slice(kv_core::id::Partition(p as u16)).owners).collect()
 }
 
 async fn commit(client: &Client, version: u64) -> Result<ChangeAnswer, ClientError> {

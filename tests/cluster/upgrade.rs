@@ -2,12 +2,12 @@
 
 use std::process::Command;
 
-use kv::core::id::{ClusterId, NodeId, Start, StoreId};
-use kv::wire::dial::dial;
-use kv::wire::frame::{FrameReader, GREETING};
-use kv::wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
-use kv::wire::report::Inspect;
-use kv::wire::tls::Transport;
+use kv_core::id::{ClusterId, NodeId, Start, StoreId};
+use kv_wire::dial::{dial};
+use kv_wire::frame::{FrameReader, GREETING};
+use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
+use kv_wire::report::{Inspect};
+use kv_wire::tls::{Transport};
 use kv_test_support::inspection::status;
 use kv_test_support::native::{framed, greet, hello};
 use kv_test_support::process::{Cluster, Setup};

@@ -1,8 +1,8 @@
 //! A node returns without its data. Its new store must not count as the lost one until it has the same data.
 
-use kv::core::id::{NodeId, StoreId};
-use kv::core::ring::change::{Action, Origin};
-use kv::wire::report::ClusterReport;
+use kv_core::id::{NodeId, StoreId};
+use kv_core::ring::change::{Action, Origin};
+use kv_wire::report::{ClusterReport};
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, counter, fates, nookeeper, roles};
 use kv_test_support::load::lost;

@@ -1,12 +1,14 @@
 //! Runs the targets of `make fuzz` for about a second, so that they keep working.
 
+mod catalog;
 mod memory;
 mod target;
 
-use kv::fuzzing::TARGETS;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
+
+use self::catalog::TARGETS;
 
 /// A valid input with some bytes changed, followed by the tail of another one.
 fn nearly_good(seeds: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {

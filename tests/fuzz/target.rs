@@ -1,7 +1,6 @@
 //! Runs a fuzz target under a memory limit.
 
-use kv::fuzzing::{TARGETS, Target};
-
+use super::catalog::{TARGETS, Target};
 use super::memory;
 
 /// The memory that parsing any input may use. Declared lengths are trusted only up to this size.

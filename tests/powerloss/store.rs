@@ -6,11 +6,11 @@ use std::os::fd::FromRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use kv::core::id::StoreId;
-use kv::storage::fjall::{FjallEngine, Settings};
-use kv::storage::home::Home;
-use kv::storage::home::disk::DiskHome;
-use kv::storage::{Batch, Engine, Space};
+use kv_core::id::{StoreId};
+use kv_storage::fjall::{FjallEngine, Settings};
+use kv_storage::home::{Home};
+use kv_storage::home::disk::{DiskHome};
+use kv_storage::{Batch, Engine, Space};
 use redb::{ReadableDatabase, TableDefinition};
 
 use super::{Scene, lose_power_after, prepare};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::wire::report::{Inspect, Inspection};
+use kv::client::{Client};
+use kv_core::id::{NodeId};
+use kv_wire::report::{Inspect, Inspection};
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::process::Setup;

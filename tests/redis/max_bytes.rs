@@ -1,8 +1,8 @@
 //! Buckets that refuse data past `max_bytes`, and the ways to set that property.
 
-use kv::client::ClientError;
-use kv::core::id::NodeId;
-use kv::wire::report::{Inspect, Inspection};
+use kv::client::{ClientError};
+use kv_core::id::{NodeId};
+use kv_wire::report::{Inspect, Inspection};
 use kv_test_support::files;
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::redis_server::RedisServer;

@@ -3,8 +3,8 @@
 use std::cell::Cell;
 
 use futures_util::future::join_all;
-use kv::core::id::NodeId;
-use kv::wire::report::Inspect;
+use kv_core::id::{NodeId};
+use kv_wire::report::{Inspect};
 use kv_test_support::inspection::{locate, versions};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::resp::Redis;

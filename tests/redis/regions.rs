@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kv::client::{Client, Locality};
-use kv::core::id::NodeId;
-use kv::wire::report::{Inspect, Inspection};
-use kv::wire::tree::{TreeAnswer, TreeRequest};
+use kv_core::id::{NodeId};
+use kv_wire::report::{Inspect, Inspection};
+use kv_wire::tree::{TreeAnswer, TreeRequest};
 use kv_test_support::http::Http;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::process::{Cluster, Setup};

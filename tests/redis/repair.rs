@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::process::{Command, Stdio};
 
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::storage::fjall::{FjallEngine, Settings};
-use kv::storage::{Batch, Engine, Ranges, Space};
-use kv::wire::report::{Inspect, Inspection};
+use kv::client::{Client};
+use kv_core::id::{NodeId};
+use kv_storage::fjall::{FjallEngine, Settings};
+use kv_storage::{Batch, Engine, Ranges, Space};
+use kv_wire::report::{Inspect, Inspection};
 use kv_test_support::inspection::{cluster, counter, locate, roles, status};
 use kv_test_support::moving::{change_that, ended};
 use kv_test_support::nodes::{GATEWAY, Nodes};

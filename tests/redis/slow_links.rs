@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::wire::report::{Inspect, Inspection};
-use kv::wire::tree::TreeRequest;
+use kv::client::{Client};
+use kv_core::id::{NodeId};
+use kv_wire::report::{Inspect, Inspection};
+use kv_wire::tree::{TreeRequest};
 use kv_test_support::inspection::{locate, versions};
 use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::numbers::number;

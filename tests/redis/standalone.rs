@@ -19,7 +19,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-use kv::testing::free_addresses;
+use kv_testing::{free_addresses};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::libraries::{SCRIPTS, command, has, libraries};
 use kv_test_support::process::Cluster;

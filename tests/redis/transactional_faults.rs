@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Instant;
 
-use kv::storage::fjall::{FjallEngine, Settings};
-use kv::storage::{Batch, Engine, Ranges, Space};
+use kv_storage::fjall::{FjallEngine, Settings};
+use kv_storage::{Batch, Engine, Ranges, Space};
 use kv_test_support::files;
 use kv_test_support::inspection::{counter, status};
 use kv_test_support::nodes::{GATEWAY, Nodes};
@@ -111,7 +111,7 @@ async fn a_replica_with_a_damaged_log_or_record_is_rebuilt() {
 
     // A backup forces a checkpoint.
     let client = nodes.cluster.patient_client().await;
-    client.backup(&[kv::core::id::NodeId(second)]).await.unwrap().release().await;
+    client.backup(&[kv_core::id::NodeId(second)]).await.unwrap().release().await;
     // Only the damaged replica has the last entry, so it becomes the leader.
     nodes.cluster.kill(&[first]);
     redis.expect("SET other value", "OK").await;
@@ -137,7 +137,7 @@ async fn a_replica_that_gets_deltas_for_a_damaged_page_is_repaired() {
     let client = nodes.cluster.patient_client().await;
     redis.expect("SETRANGE key 99999 x; SETRANGE key 0 a", "100000").await;
     // A backup forces a checkpoint, while the leader keeps the page as the base of its deltas.
-    client.backup(&[kv::core::id::NodeId(follower)]).await.unwrap().release().await;
+    client.backup(&[kv_core::id::NodeId(follower)]).await.unwrap().release().await;
     nodes.cluster.kill(&[follower]);
     redis.expect("SETRANGE key 1 b", "100000").await;
     damage(&nodes, follower, b'd');

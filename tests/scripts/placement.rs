@@ -16,10 +16,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use kv::core::id::{Epoch, NodeId, Partition, StoreId};
-use kv::core::key::Key;
-use kv::core::ring::assign::{Forced, assign, explain};
-use kv::core::ring::{Member, Ring, RingError};
+use kv_core::id::{Epoch, NodeId, Partition, StoreId};
+use kv_core::key::{Key};
+use kv_core::ring::assign::{Forced, assign, explain};
+use kv_core::ring::{Member, Ring, RingError};
 
 use super::{Command, Interpreter};
 

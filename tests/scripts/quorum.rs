@@ -24,15 +24,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv::core::bucket::{Bucket, Conflict, QuorumSize};
-use kv::core::id::{Epoch, Partition, StoreId};
-use kv::core::quorum::Shortfall;
-use kv::core::quorum::read::{Candidates, ReadAction, ReadMachine};
-use kv::core::quorum::size::{QuorumSizes, read_sizes, write_sizes};
-use kv::core::quorum::write::{WriteAction, WriteMachine};
-use kv::core::request::Options;
-use kv::core::ring::Route;
-use kv::core::version::{Actor, Context, Dot, Object, Payload, Sibling, VersionVector};
+use kv_core::compat::{Bucket};
+use kv_core::bucket::{Conflict, QuorumSize};
+use kv_core::id::{Epoch, Partition, StoreId};
+use kv_core::quorum::{Shortfall};
+use kv_core::quorum::read::{Candidates, ReadAction, ReadMachine};
+use kv_core::quorum::size::{QuorumSizes};
+use kv_core::compat::{read_sizes, write_sizes};
+use kv_core::quorum::write::{WriteAction, WriteMachine};
+use kv_core::request::{Options};
+use kv_core::ring::{Route};
+use kv_core::version::{Actor, Context, Dot, Object, Payload, Sibling, VersionVector};
 
 use super::{Command, Interpreter};
 
@@ -122,7 +124,7 @@ struct Cluster {
     fallbacks: Vec<StoreId>,
 }
 
-type SizesOf = fn(&Options, &Bucket, u8) -> Result<QuorumSizes, kv::core::request::Failure>;
+type SizesOf = fn(&Options, &Bucket, u8) -> Result<QuorumSizes, kv_core::request::Failure>;
 
 impl Cluster {
     /// By default, the fallbacks are those of D and E that are not primaries.

@@ -19,10 +19,10 @@
 
 use std::collections::BTreeMap;
 
-use kv::core::bucket::{BlindWrite, Conflict};
-use kv::core::limits::Limits;
-use kv::core::version::mint::{Doubt, Life, Time, Write};
-use kv::core::version::{Context, Merged, Object, Payload, Record, Sibling, Timestamp};
+use kv_core::bucket::{BlindWrite, Conflict};
+use kv_core::limits::{Limits};
+use kv_core::version::mint::{Doubt, Life, Time, Write};
+use kv_core::version::{Context, Merged, Object, Payload, Record, Sibling, Timestamp};
 
 use super::{Command, Interpreter};
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use kv::client::{Client, ClientError};
-use kv::core::key::Key;
+use kv_core::key::{Key};
 use kv_checkers::history::{What, WriteId};
 use rand::Rng;
 use rand::rngs::StdRng;

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kv::core::id::StoreId;
-use kv::storage::home::memory::{DatabaseFile, MemoryDirectory, MemoryHome, Snapshot};
-use kv::storage::home::{FreeSpace, Home, Identity, Joined};
-use kv::storage::memory::MemoryDisk;
-use kv::storage::{Engine, StorageError};
+use kv_core::id::{StoreId};
+use kv_storage::home::memory::{DatabaseFile, MemoryDirectory, MemoryHome, Snapshot};
+use kv_storage::home::{FreeSpace, Home, Identity, Joined};
+use kv_storage::memory::{MemoryDisk};
+use kv_storage::{Engine, StorageError};
 use kv_checkers::history::What;
 use kv_coordination::nookeeper::store::{FileCopy, SimulatedFile};
 use kv_storage::home::JournalCut;

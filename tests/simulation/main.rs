@@ -4,6 +4,9 @@
 //! `make explore` runs random plans, and `make sim` the fixed ones. A failure prints how to reproduce it. The tests
 //! here run a few seeds, and check that runs are deterministic and that mutants are caught.
 
+#[cfg(not(tokio_unstable))]
+compile_error!("the simulation needs `--cfg tokio_unstable`: without it a panicking actor is silent and select! is random");
+
 #[path = "../../src/bin/kv-server/allocator.rs"]
 mod allocator;
 mod alone;

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, join_all};
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::wire::report::{Inspect, Inspection};
+use kv::client::{Client};
+use kv_core::id::{NodeId};
+use kv_wire::report::{Inspect, Inspection};
 use kv_checkers::history::What;
 use kv_test_support::numbers::number;
 use tokio::time::{Instant, sleep, sleep_until};

@@ -8,8 +8,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv::core::id::NodeId;
-use kv::core::key::Key;
+use kv_core::id::{NodeId};
+use kv_core::key::{Key};
 use kv_checkers::history::What;
 use kv_checkers::history::merging::{COUNTED, Change, Element, Event, HealthyZone, Id, Outcome, State};
 use kv_checkers::linearizability;

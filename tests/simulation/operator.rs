@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv::client::{Client, ClientError};
-use kv::core::id::NodeId;
-use kv::core::ring::change::{Action, Standing};
-use kv::wire::change::{ChangeAnswer, ChangeRequest, NodePlanReport, PlanReport};
-use kv::wire::tree::TreeFailure;
+use kv_core::id::{NodeId};
+use kv_core::ring::change::{Action, Standing};
+use kv_wire::change::{ChangeAnswer, ChangeRequest, NodePlanReport, PlanReport};
+use kv_wire::tree::{TreeFailure};
 use kv_checkers::history::What;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

@@ -4,8 +4,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use kv::client::Client;
-use kv::config::Config;
+use kv::client::{Client};
+use kv_config::{Config};
 use kv_checkers::history::{Fault, Quorums};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

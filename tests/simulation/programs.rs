@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv::core::key::Key;
+use kv_core::key::{Key};
 use kv_checkers::history::{Call, ClientId, Outcome, Quorums};
 use kv_test_support::resp::{Redis, Reply};
 use rand::Rng;

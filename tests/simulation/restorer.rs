@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv::client::{Client, ClientError};
-use kv::core::key::Key;
-use kv::core::request::Failure;
+use kv_core::key::{Key};
+use kv_core::request::{Failure};
 use kv_checkers::history::What;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

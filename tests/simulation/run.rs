@@ -8,8 +8,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::{FutureExt, join_all};
 use kv::client::{Builder, Client};
-use kv::core::id::NodeId;
-use kv::core::ring::Ring;
+use kv_core::id::{NodeId};
+use kv_core::ring::{Ring};
 use kv_checkers::history::{ClientId, Fault, History};
 use kv_checkers::invariants::{self, Violation};
 use kv_core::containment;

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv::coordination::nookeeper::Nookeeper;
-use kv::coordination::registry::{self, Live};
-use kv::coordination::state::State;
-use kv::coordination::tree::{Path, Revision, SessionId};
-use kv::core::id::StoreId;
+use kv_coordination::nookeeper::{Nookeeper};
+use kv_coordination::registry::{self, Live};
+use kv_coordination::state::{State};
+use kv_coordination::tree::{Path, Revision, SessionId};
+use kv_core::id::{StoreId};
 use kv_checkers::history::What;
 
 use crate::recorder::Recorder;

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kv::core::id::StoreId;
-use kv::core::key::Key;
-use kv::core::version::Record;
-use kv::storage::{Batch, Engine, Ranges, Space, StorageError};
+use kv_core::id::{StoreId};
+use kv_core::key::{Key};
+use kv_core::version::{Record};
+use kv_storage::{Batch, Engine, Ranges, Space, StorageError};
 use kv_checkers::history::What;
 
 use crate::change_log;

@@ -1,11 +1,11 @@
 //! A cluster in the test's own process.
 
-use kv::config::{Config, SyncPolicy};
-use kv::core::id::StoreId;
-use kv::core::key::Key;
-use kv::core::version::{Dot, Object};
-use kv::node::env::Observer;
-use kv::testing::{Cluster, free_addresses};
+use kv_config::{Config, SyncPolicy};
+use kv_core::id::{StoreId};
+use kv_core::key::{Key};
+use kv_core::version::{Dot, Object};
+use kv_node::runtime::env::{Observer};
+use kv_testing::{Cluster, free_addresses};
 
 use crate::http::Http;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use kv::client::{Client, Put};
-use kv::core::id::NodeId;
-use kv::core::ring::change::Action;
-use kv::wire::change::{ChangeAnswer, ChangeReport, ChangeRequest, PlanReport};
-use kv::wire::report::Liveness;
+use kv_core::id::{NodeId};
+use kv_core::ring::change::{Action};
+use kv_wire::change::{ChangeAnswer, ChangeReport, ChangeRequest, PlanReport};
+use kv_wire::report::{Liveness};
 
 use crate::inspection::{cluster, locate};
 use crate::load::{Done, lost};

@@ -1,13 +1,13 @@
 //! A raw native protocol connection, for tests that choose the coordinator or send invalid input.
 
 use bytes::{Bytes, BytesMut};
-use kv::client::BlindWrite;
-use kv::core::bucket::QuorumSize;
-use kv::core::key::Key;
-use kv::core::request::{Answer, Failure, Operation, Options, Request};
-use kv::wire::frame::{self, FrameLimits, FrameReader, GREETING};
-use kv::wire::handshake::{Hello, Role, Welcome};
-use kv::wire::message::{ToClient, ToNode};
+use kv::client::{BlindWrite};
+use kv_core::bucket::{QuorumSize};
+use kv_core::key::{Key};
+use kv_core::request::{Answer, Failure, Operation, Options, Request};
+use kv_wire::frame::{self, FrameLimits, FrameReader, GREETING};
+use kv_wire::handshake::{Hello, Role, Welcome};
+use kv_wire::message::{ToClient, ToNode};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 

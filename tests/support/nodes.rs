@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use kv::core::id::NodeId;
-use kv::core::key::Key;
-use kv::wire::report::{Inspect, Inspection};
+use kv_core::id::{NodeId};
+use kv_core::key::{Key};
+use kv_wire::report::{Inspect, Inspection};
 
 use crate::files;
 use crate::http::Http;

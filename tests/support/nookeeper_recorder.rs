@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv::coordination::tree::SessionId;
+use kv_coordination::tree::{SessionId};
 use kv_checkers::nookeeper::history::{
     Answer, Call, ClientId, History, Micros, Operation, OperationId, Replica, WatchNumber,
 };

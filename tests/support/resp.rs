@@ -2,7 +2,7 @@
 
 use std::io;
 
-use kv::wire::net::{self, Stream};
+use kv_wire::net::{self, Stream};
 pub use kv_checkers::reply::{Reply, leaves};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 

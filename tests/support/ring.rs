@@ -1,11 +1,11 @@
 //! Publishes rings directly, in place of the rebalance driver, and looks up primaries.
 
-use kv::client::Client;
-use kv::coordination::registry::{Live, RingRecord};
-use kv::core::id::{Epoch, NodeId};
-use kv::core::key::Key;
-use kv::core::ring::Slice;
-use kv::wire::tree::{TreeAnswer, TreeRequest};
+use kv::client::{Client};
+use kv_coordination::registry::{Live, RingRecord};
+use kv_core::id::{Epoch, NodeId};
+use kv_core::key::{Key};
+use kv_core::ring::{Slice};
+use kv_wire::tree::{TreeAnswer, TreeRequest};
 
 use crate::wait::until_true;
 

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kv::coordination::api::{Service, Session};
-use kv::coordination::conformance::{Harness, Killed};
-use kv::coordination::zookeeper::ZooKeeper;
+use kv_coordination::api::{Service, Session};
+use kv_coordination::conformance::{Harness, Killed};
+use kv_coordination::zookeeper::{ZooKeeper};
 use kv_test_support::zookeeper::Server;
 
 static ROOTS: AtomicU64 = AtomicU64::new(0);
@@ -37,7 +37,7 @@ impl Harness for Shared {
     }
 }
 
-kv::coordination_suite!(match Shared::take().await {
+kv_coordination::coordination_suite!(match Shared::take().await {
     Some(shared) => shared,
     None => return,
 });

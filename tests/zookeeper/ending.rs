@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv::coordination::api::{Error, Service, Session, SessionState};
-use kv::coordination::tree::CreateMode;
-use kv::coordination::watch::Watched;
+use kv_coordination::api::{Error, Service, Session, SessionState};
+use kv_coordination::tree::{CreateMode};
+use kv_coordination::watch::{Watched};
 use kv_test_support::wait::{SOON, until_ok, within};
 use kv_test_support::zookeeper::{Server, service};
 use kv_testing::relay::{Cut, Link, Relays};

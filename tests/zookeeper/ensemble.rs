@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv::coordination::api::{Service, SessionState};
-use kv::coordination::tree::CreateMode;
-use kv::coordination::watch::Watched;
+use kv_coordination::api::{Service, SessionState};
+use kv_coordination::tree::{CreateMode};
+use kv_coordination::watch::{Watched};
 use kv_test_support::wait::{SOON, until, until_true, within};
 use kv_test_support::zookeeper::{Server, service};
 

@@ -10,6 +10,6 @@ mod outcomes;
 mod restarting;
 mod roots;
 
-fn path(text: &str) -> kv::coordination::tree::Path {
+fn path(text: &str) -> kv_coordination::tree::Path {
     text.parse().expect("a path")
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv::coordination::api::{Error, Service, Session};
-use kv::coordination::tree::{CreateMode, Path};
+use kv_coordination::api::{Error, Service, Session};
+use kv_coordination::tree::{CreateMode, Path};
 use kv_test_support::zookeeper::{Server, until_reconnected};
 
 use super::path;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv::coordination::api::{Error, Service, SessionState, Watch};
-use kv::coordination::tree::{CreateMode, Path};
-use kv::coordination::watch::Watched;
+use kv_coordination::api::{Error, Service, SessionState, Watch};
+use kv_coordination::tree::{CreateMode, Path};
+use kv_coordination::watch::{Watched};
 use kv_test_support::wait::{SOON, until, within};
 use kv_test_support::zookeeper::{Server, service, until_reconnected};
 use kv_testing::relay::{Cut, Link, Relays};

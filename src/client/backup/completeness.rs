@@ -17,7 +17,6 @@ use super::merger::partition_of;
 
 /// A bucket of which a backup may lack keys or versions.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[doc(hidden)]
 pub struct IncompleteBucket {
     /// `None` stands for all buckets without properties of their own.
     pub name: Option<String>,
@@ -27,7 +26,6 @@ pub struct IncompleteBucket {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[doc(hidden)]
 pub enum ReplicaFault {
     Skipped,
     Unreadable,

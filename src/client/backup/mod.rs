@@ -90,13 +90,11 @@ impl Client {
 
     /// Like [`Client::backup`], but saves what is left while a loss awaits acceptance, or if a shard cannot be
     /// repaired. The caller must check [`Backup::is_complete`]. The `failed` nodes count as unreachable.
-    #[doc(hidden)]
     pub async fn backup_despite_loss(&self, nodes: &[NodeId], failed: &[NodeId]) -> Result<Backup, ClientError> {
         self.start_backup(nodes, failed, true, None).await
     }
 
     /// Like [`Client::backup_despite_loss`], but leaves out the transactional buckets other than these.
-    #[doc(hidden)]
     pub async fn backup_of(&self, buckets: Option<&BTreeSet<Bytes>>) -> Result<Backup, ClientError> {
         self.start_backup(&[], &[], true, buckets).await
     }
@@ -215,7 +213,6 @@ impl Client {
     }
 
     /// Empty if the node does not answer, or runs a release without shards.
-    #[doc(hidden)]
     pub async fn shard_routes(&self) -> ShardRoutes {
         match self.request(None, ClientRequest::ShardRoutes).await {
             Ok(ClientResponse::ShardRoutes(routes)) => routes,
@@ -311,13 +308,11 @@ impl Backup {
     }
 
     /// The node whose failure has ended the backup. A new backup may succeed without it.
-    #[doc(hidden)]
     pub fn failed_node(&self) -> Option<NodeId> {
         self.failed_node
     }
 
     /// The buckets that this backup covers, without the properties that a ring report lacks.
-    #[doc(hidden)]
     pub fn buckets(&self) -> BucketMap {
         decode_buckets(&self.completeness.report.buckets)
     }
@@ -338,7 +333,6 @@ impl Backup {
         self.missing_buckets.is_empty() && self.incomplete_buckets().is_empty()
     }
 
-    #[doc(hidden)]
     pub fn incomplete_buckets(&self) -> Vec<IncompleteBucket> {
         self.completeness.incomplete_buckets()
     }
@@ -436,7 +430,6 @@ impl Backup {
 
     /// For a backup that runs within `node`, where round trips are cheap: reads its shards in small pages, which delay
     /// its other requests less.
-    #[doc(hidden)]
     pub async fn shrink_pages_of(&self, node: NodeId) -> Result<(), ClientError> {
         let own = self.merger.sources.iter().filter(|source| source.node == node);
         let requests = own.map(|source| (node, BackupCommand::ShrinkPages { snapshot: source.snapshot }));
@@ -444,7 +437,6 @@ impl Backup {
     }
 
     /// Keeps the snapshots from lapsing while the caller reads no page.
-    #[doc(hidden)]
     pub async fn keep(&mut self) -> Result<(), ClientError> {
         if self.kept.elapsed() < KEEP_EVERY {
             return Ok(());

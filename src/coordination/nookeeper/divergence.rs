@@ -14,7 +14,6 @@ use super::types::RaftId;
 
 impl Nookeeper {
     /// Resolves when this replica has stopped because its history contradicts the leader's. It must be restarted.
-    #[doc(hidden)]
     pub fn diverged(&self) -> impl Future<Output = ()> + use<> {
         let mut is_diverged = self.0.is_diverged.subscribe();
         async move {
@@ -25,13 +24,11 @@ impl Nookeeper {
     }
 
     /// Whether this replica has discarded a history since the last [`Nookeeper::clear_discarded_history`].
-    #[doc(hidden)]
     pub fn has_discarded_history(&self) -> Result<bool, FileError> {
         self.0.history.has_discarded_history()
     }
 
     /// Blocks on the disk.
-    #[doc(hidden)]
     pub fn clear_discarded_history(&self) -> Result<(), FileError> {
         self.0.history.clear_discarded_history()
     }

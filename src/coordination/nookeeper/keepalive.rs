@@ -47,7 +47,6 @@ fn peers(local: &LeaderClient) -> Vec<(RaftId, Endpoint)> {
 
 impl Nookeeper {
     /// The stores to whose replicas this one should have a link, but has none.
-    #[doc(hidden)]
     pub fn unreachable_stores(&self) -> Vec<StoreId> {
         let local = &self.0.asker;
         peers(local).into_iter().filter(|(id, _)| local.links.is_down(*id)).map(|(id, _)| id.store).collect()

@@ -219,7 +219,6 @@ impl Nookeeper {
     }
 
     /// Sets whether this replica gives up the leadership, and lets the other voters stand first in elections.
-    #[doc(hidden)]
     pub fn avoid_leadership(&self, avoids: bool) {
         self.0.asker.leader.is_unfit.store(avoids, Ordering::Relaxed);
     }
@@ -267,7 +266,6 @@ impl Nookeeper {
     }
 
     /// Publishes a refusal that the node received on another connection.
-    #[doc(hidden)]
     pub fn note_refusal(&self, refusal: Refusal) {
         self.0.asker.links.note_refusal(refusal);
     }
@@ -326,7 +324,6 @@ impl Nookeeper {
         answer
     }
 
-    #[doc(hidden)]
     pub fn voters(&self) -> BTreeMap<RaftId, Endpoint> {
         let metrics = self.0.raft.server_metrics();
         let membership = metrics.borrow().membership_config.clone();

@@ -45,7 +45,6 @@ pub struct SessionStatus {
 
 impl Nookeeper {
     /// Resolves when a failed read or write has stopped Raft.
-    #[doc(hidden)]
     pub fn failed(&self) -> impl Future<Output = ()> + use<> {
         let mut metrics = self.0.raft.metrics();
         async move {

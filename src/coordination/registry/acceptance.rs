@@ -24,14 +24,12 @@ pub(super) const LOSS_ACCEPTED: &str = "loss_accepted";
 const ACCEPTED_GROUPS: &str = "accepted_groups";
 
 impl StoreRecord {
-    #[doc(hidden)]
     pub fn is_loss_accepted(&self) -> bool {
         self.rest.get(LOSS_ACCEPTED).and_then(Value::as_u64) == Some(self.start)
     }
 }
 
 impl RingRecord {
-    #[doc(hidden)]
     pub fn accepted_groups(&self) -> BTreeSet<u64> {
         self.accepted_generations().into_keys().collect()
     }

@@ -45,7 +45,6 @@ fn refusal(name: &str, reason: &str) -> Error {
     Error::Invalid { reason: format!("bucket '{name}' was not dropped: {reason}") }
 }
 
-#[doc(hidden)]
 impl View {
     pub fn check_drop(&self, name: &str) -> Result<(), Error> {
         self.ring.check_not_held(name)?;

@@ -19,7 +19,6 @@ use crate::api::Session;
 pub(super) const CLOSED_GROUPS_MAX: usize = 1024;
 
 impl RingRecord {
-    #[doc(hidden)]
     pub fn groups(&self) -> ShardMap {
         shards::join(self.checked_field(GROUPS), self.sharded())
     }
@@ -34,7 +33,6 @@ impl RingRecord {
     }
 
     /// The IDs of the latest groups that were closed while empty, dropped or replaced by others, oldest first.
-    #[doc(hidden)]
     pub fn closed_groups(&self) -> Vec<u64> {
         self.checked_field(CLOSED_GROUPS)
     }

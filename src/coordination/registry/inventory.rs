@@ -10,7 +10,6 @@ use kv_core::ring::change::{Party, Standing};
 use super::records::{AlarmKind, StoreRecord};
 use super::view::View;
 
-#[doc(hidden)]
 impl View {
     /// A store counts as up if it has a session.
     pub fn inventory(&self) -> Inventory {

@@ -94,12 +94,10 @@ pub use buckets::{latest_epoch, store_ordinary_choices, update_bucket};
 pub use compat::{BucketChanges, all_properties, buckets, differences, found, properties, set_bucket};
 pub use cordons::Cordons;
 pub use differences::differences_with;
-#[doc(hidden)]
 pub use dropping::{begin_drop, is_dropping};
 pub use error::{Error, Verdict};
 pub use founding::{Founding, check_partitions, found_with, recovered, refound};
 pub use groups::replace_groups;
-#[doc(hidden)]
 pub use held::{HoldDecision, end_hold, hold_forgotten_shards};
 pub use judge::{judge, judge_by};
 pub use last_backup::{BackupAge, LastBackup};
@@ -112,10 +110,8 @@ pub use records::{
     StoreState, Was,
 };
 pub use register::{Admitted, Joiner, acknowledge, register};
-#[doc(hidden)]
 pub use resharding::{ReshardStep, advance_resharding, begin_resharding};
 pub use stored::{StoredError, decode_membership, encode_membership};
-#[doc(hidden)]
 pub use stored::{discard_membership, recall_membership};
 pub use view::{Staged, View};
 pub use voters::{VOTERS_MIN, adjust_voters, adjusted_voters};

@@ -67,7 +67,6 @@ pub(super) fn decode_all(stored: StoredReshardings) -> BTreeMap<String, Reshardi
 }
 
 impl RingRecord {
-    #[doc(hidden)]
     pub fn reshardings(&self) -> BTreeMap<String, Resharding> {
         decode_all(self.checked_field(RESHARDINGS))
     }
@@ -111,7 +110,6 @@ pub enum ReshardStep {
     TurnBack { reason: String, at_ms: u64 },
 }
 
-#[doc(hidden)]
 impl View {
     /// The children that the bucket would get.
     pub fn plan_resharding(&self, bucket: &str, count: u16) -> Result<Vec<ShardSpec>, Error> {

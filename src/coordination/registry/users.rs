@@ -19,7 +19,6 @@ use crate::api::Session;
 use crate::tree::{Change, CreateMode, Tree};
 
 /// The record's size limit, well below every provider's limit for one write.
-#[doc(hidden)]
 pub const RECORD_BYTES_MAX: usize = 512 << 10;
 
 /// Applies `change` to a user and returns all users. An invalid change fails with [`Error::Invalid`].
@@ -55,7 +54,6 @@ pub async fn change(session: &dyn Session, name: &str, change: &UserChange) -> R
 }
 
 /// Like [`change`], for any number of users. It writes nothing if they stay the same.
-#[doc(hidden)]
 #[boxed]
 pub async fn update(
     session: &dyn Session,
@@ -92,7 +90,6 @@ pub async fn update(
 }
 
 /// The version of the users in a replica's own state, which is available without a leader.
-#[doc(hidden)]
 pub fn version_in(tree: &Tree) -> Result<u64, Error> {
     let path = paths::path(paths::USERS)?;
     let Ok(content) = tree.get(&path) else { return Ok(0) };

@@ -8,7 +8,6 @@
 //! Grants are additive, no permission implies another, and there are no groups. A user can have the ACL rules of Redis
 //! instead of grants (`acl`). `Privileges` decides for both kinds.
 
-#[doc(hidden)]
 pub mod acl;
 mod grants;
 mod privileges;
@@ -17,7 +16,6 @@ mod tests;
 mod users;
 
 pub use grants::{Grant, Grants, Need, Right, Scope};
-#[doc(hidden)]
 pub use privileges::{Privileges, RuleScope, stand_ins};
 pub use users::{BadChange, Digest, User, UserChange, Users, is_name};
 

@@ -134,14 +134,12 @@ impl Users {
         Ok(self)
     }
 
-    #[doc(hidden)]
     #[inline]
     pub fn acl_users(&self) -> &BTreeMap<String, AclUser> {
         &self.acl
     }
 
     /// The user of the clients that name none.
-    #[doc(hidden)]
     #[inline]
     pub fn default_user(&self) -> &AclUser {
         static UNCHANGED: LazyLock<AclUser> = LazyLock::new(AclUser::unrestricted);
@@ -149,13 +147,11 @@ impl Users {
     }
 
     /// Whether a node of release 0.1.7 would lose some of the rules.
-    #[doc(hidden)]
     pub fn needs_selectors_field(&self) -> bool {
         self.acl.values().any(|user| user.permissions.needs_selectors_field())
     }
 
     /// Creates or replaces a user. Does not change the version.
-    #[doc(hidden)]
     pub fn set_acl_user(&mut self, name: &str, user: AclUser) {
         let id = self.acl.get(name).map_or(self.version + 1, |earlier| earlier.id);
         self.remove(name);
@@ -164,7 +160,6 @@ impl Users {
     }
 
     /// Does not change the version.
-    #[doc(hidden)]
     pub fn remove(&mut self, name: &str) {
         self.acl.remove(name);
         self.revoked.extend(self.by_name.remove(name).unwrap_or_default().secrets);
@@ -172,7 +167,6 @@ impl Users {
     }
 
     /// Whether the user has the same secrets, grants and rules in `other`.
-    #[doc(hidden)]
     pub fn has_same_user(&self, name: &str, other: &Users) -> bool {
         let has_same_rules = match (self.acl.get(name), other.acl.get(name)) {
             (Some(own), Some(other)) => own.has_same_rules(other),

@@ -94,7 +94,6 @@ impl Exchange {
     }
 
     /// An exchange that only sends. Unless it skips an object, the peer then has all that is readable here.
-    #[doc(hidden)]
     pub fn push(peer: StoreId, place: usize) -> Exchange {
         Exchange { is_push: true, ..Exchange::new(peer, place, None) }
     }

@@ -223,7 +223,6 @@ impl Schedule {
     }
 
     /// Every pair, for exchanges outside the schedule.
-    #[doc(hidden)]
     pub fn all_pairs(&self) -> impl Iterator<Item = Due> {
         self.pairs.iter().map(|(id, entry)| Due { id: *id, cause: Cause::Asked, pair: entry.pair, mark: None })
     }

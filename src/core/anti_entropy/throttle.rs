@@ -20,7 +20,6 @@ impl Throttle {
         Throttle { bytes: Pace::new(bytes_per_s_max, now), keys: Pace::new(keys_per_s_max, now) }
     }
 
-    #[doc(hidden)]
     pub fn set_rate(&mut self, bytes_per_s_max: u64) {
         self.bytes.set_rate(bytes_per_s_max);
     }

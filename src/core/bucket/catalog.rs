@@ -49,7 +49,6 @@ impl Default for Buckets {
     }
 }
 
-#[doc(hidden)]
 impl Buckets {
     pub fn resolve(configured: BucketMap) -> Buckets {
         let databases = configured.get(DEFAULT_BUCKET).cloned().unwrap_or_default();

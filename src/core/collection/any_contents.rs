@@ -36,7 +36,6 @@ pub struct StreamContents {
     pub entries: Vec<StreamEntry>,
     /// Their names are distinct.
     pub groups: Vec<GroupContents>,
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Idempotency::is_unused")]
     pub idempotency: Idempotency,
 }
@@ -67,7 +66,6 @@ pub struct ConsumerContents {
     pub pending: Vec<(StreamId, u64, u64)>,
 }
 
-#[doc(hidden)]
 impl AnyContents {
     /// Includes the elements that are being moved, but not the fields that have expired by `now_ms`.
     pub fn of(collection: &Collection, now_ms: u64) -> PageResult<AnyContents> {

@@ -19,7 +19,6 @@ fn chunk_key(number: usize) -> [u8; 4] {
     (number as u32).to_be_bytes()
 }
 
-#[doc(hidden)]
 impl Collection {
     /// Part of the format. A document is usually written whole, and a filter a few bits at a time.
     fn chunk_bytes(&self) -> usize {

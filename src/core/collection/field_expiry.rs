@@ -42,7 +42,6 @@ impl Collection {
     }
 
     /// Makes all operations treat the fields that have expired by `now_ms` as absent, at the cost of one search.
-    #[doc(hidden)]
     pub fn hide_expired_fields(&mut self, now_ms: u64) -> PageResult<()> {
         if self.has_expired_fields(now_ms) {
             let (len, _) = self.search(Index::Second, &time_key(now_ms.saturating_add(1), &[]))?;
@@ -52,7 +51,6 @@ impl Collection {
     }
 
     /// Undoes [`Collection::hide_expired_fields`] before the hash is stored. Without a live field it becomes empty.
-    #[doc(hidden)]
     pub fn unhide_expired_fields(&mut self) {
         if self.hidden.len > 0 && self.is_empty() {
             self.trees = vec![Default::default()];

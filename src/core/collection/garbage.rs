@@ -21,13 +21,11 @@ pub fn garbage_due_ms(value: &[u8]) -> Option<u64> {
 }
 
 impl Collection {
-    #[doc(hidden)]
     pub fn has_garbage(&self, now_ms: u64) -> bool {
         self.has_expired_fields(now_ms) || self.has_deleted_consumers()
     }
 
     /// Removes up to `count_max` fields or pending entries. Expired fields must not be hidden.
-    #[doc(hidden)]
     pub fn remove_garbage(&mut self, now_ms: u64, count_max: usize) -> PageResult<()> {
         if self.has_deleted_consumers() {
             self.clean_up_consumer(count_max)

@@ -119,19 +119,16 @@ pub trait PageSource: Send + Sync {
     fn page(&self, key: &Key, slot: u64) -> PageResult<Option<Bytes>>;
 
     /// Checks that a reader may list this many elements. A short one takes far more memory in a list than in a page.
-    #[doc(hidden)]
     fn check_listed(&self, _count: usize) -> PageResult<()> {
         Ok(())
     }
 
     /// Whether every replica can read a stream that still stores the pending entries of a deleted consumer.
-    #[doc(hidden)]
     fn supports_deleted_consumers(&self) -> bool {
         false
     }
 
     /// Whether every replica can read blobs, and the messages of `XADD IDMP`.
-    #[doc(hidden)]
     fn supports_version_8(&self) -> bool {
         false
     }

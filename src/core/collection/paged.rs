@@ -118,7 +118,6 @@ impl PagedCollection {
 impl Collection {
     /// The unexpired elements at these positions, in an order that depends only on the contents. The last part of a
     /// stream has its groups.
-    #[doc(hidden)]
     pub fn part(&self, range: Range<usize>, now_ms: u64) -> PageResult<AnyContents> {
         let copy = Bytes::copy_from_slice;
         Ok(AnyContents::Plain(match self.kind() {

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use super::Collection;
 use super::tree::{Store, Tree};
 
-#[doc(hidden)]
 impl Collection {
     /// Whether [`Collection::store_pages`] and [`Collection::take_removed_slots`] cover everything that storing this
     /// version involves, given that the stored one has pages and no garbage.

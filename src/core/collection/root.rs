@@ -169,7 +169,6 @@ impl Collection {
     }
 
     /// See [`PageSource::check_listed`].
-    #[doc(hidden)]
     pub fn check_listed(&self, count: usize) -> PageResult<()> {
         self.source().map_or(Ok(()), |source| source.check_listed(count))
     }
@@ -259,13 +258,11 @@ impl Collection {
     }
 
     /// Roughly the size of [`Collection::encode`].
-    #[doc(hidden)]
     pub fn changed_bytes(&self) -> usize {
         self.trees.iter().map(Tree::changed_bytes).sum()
     }
 
     /// Stored branch pages that have been removed, with all pages below them, since the collection was decoded.
-    #[doc(hidden)]
     pub fn removed_branches(&self) -> impl Iterator<Item = PageId> {
         self.trees.iter().flat_map(|tree| &tree.removed.branches).copied()
     }

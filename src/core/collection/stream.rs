@@ -242,7 +242,6 @@ impl Collection {
         self.decode_items(Index::Second, self.prefix_positions(vec![GROUPS])?, Group::decode)
     }
 
-    #[doc(hidden)]
     pub fn groups_len(&self) -> PageResult<usize> {
         Ok(self.prefix_positions(vec![GROUPS])?.len())
     }
@@ -271,7 +270,6 @@ impl Collection {
         self.decode_items(Index::Second, self.prefix_positions(group.key(CONSUMERS, &[]))?, Consumer::decode)
     }
 
-    #[doc(hidden)]
     pub fn consumers_len(&self, group: &Group) -> PageResult<usize> {
         Ok(self.prefix_positions(group.key(CONSUMERS, &[]))?.len())
     }
@@ -285,7 +283,6 @@ impl Collection {
     }
 
     /// Records that the consumer received an entry when it was last seen.
-    #[doc(hidden)]
     pub fn mark_active(&mut self, group: &Group, consumer: &mut Consumer) -> PageResult<()> {
         consumer.active_ms = Some(consumer.seen_ms);
         self.save_consumer(group, consumer)

@@ -107,7 +107,6 @@ macro_rules! shared_fields {
             }
 
             /// Copies the fields into `base`, without interpreting reserved values.
-            #[doc(hidden)]
             pub fn to_fields(&self, base: BucketSettings) -> BucketSettings {
                 BucketSettings { $($field: self.$field,)* ..base }
             }
@@ -117,7 +116,6 @@ macro_rules! shared_fields {
 
 shared_fields!(n, r, w, pr, pw, sloppy, notfound_ok, basic_quorum, conflict, blind_write, resp_siblings, collections);
 
-#[doc(hidden)]
 impl Bucket {
     /// Drops the [extensions](is_extension).
     pub fn encode(settings: &BucketSettings) -> Bucket {

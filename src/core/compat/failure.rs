@@ -34,7 +34,6 @@ impl FailureKind {
 
 impl Failure {
     /// The failure of a command that was stopped at its time limit, and had no effect.
-    #[doc(hidden)]
     pub fn time_limit() -> Failure {
         Failure::Invalid(TIME_LIMIT.into())
     }
@@ -89,7 +88,6 @@ impl PageError {
     }
 
     /// The error of work that a [`TimeLimit`](crate::allowance::TimeLimit) has stopped.
-    #[doc(hidden)]
     pub fn time_limit() -> PageError {
         PageError::Unreadable(TIME_LIMIT.into())
     }

@@ -7,7 +7,6 @@ const CLUSTER: u8 = 253;
 const ZONE: u8 = 254;
 
 impl Options {
-    #[doc(hidden)]
     #[inline]
     pub fn replicas(&self) -> ReplicaChoice {
         match self.n {
@@ -19,7 +18,6 @@ impl Options {
     }
 
     /// A number of primaries that is reserved becomes 255, so that it is still refused.
-    #[doc(hidden)]
     pub fn set_replicas(&mut self, choice: ReplicaChoice) {
         self.n = match choice {
             ReplicaChoice::Bucket => None,
@@ -30,7 +28,6 @@ impl Options {
         };
     }
 
-    #[doc(hidden)]
     pub fn set_n(&mut self, n: u8) {
         self.set_replicas(ReplicaChoice::First(n));
     }

@@ -49,7 +49,6 @@ pub struct Backlogs {
 
 impl Backlog {
     /// Like [`Backlog::oldest_ms`], but exact until hints are delivered.
-    #[doc(hidden)]
     pub fn since_ms(&self) -> u64 {
         self.oldest_ms().max(self.began_ms.unwrap_or(0))
     }

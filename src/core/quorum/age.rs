@@ -59,7 +59,6 @@ pub struct PartitionState {
     pub role: Role,
 }
 
-#[doc(hidden)]
 pub use PartitionState as Known;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -44,7 +44,6 @@ pub enum NotFound {
 
 impl NotFound {
     /// The request's setting, or else the bucket's.
-    #[doc(hidden)]
     pub fn resolve(options: &Options, bucket: &BucketSettings) -> NotFound {
         match options.notfound_ok.unwrap_or(bucket.notfound_ok) {
             true => NotFound::Counts,
@@ -94,10 +93,8 @@ pub struct ReadMachine {
     not_found: NotFound,
     /// Whether fallbacks are contacts only if too few primaries can answer. Otherwise a fallback also replaces a slow
     /// primary, which may be the only live one that has the latest write.
-    #[doc(hidden)]
     pub prefers_primaries: bool,
     /// The most primaries to use after the replication factor has risen.
-    #[doc(hidden)]
     pub n_max: u8,
     contacts: Vec<Contact>,
     /// Live primaries that have not been contacted yet.
@@ -149,7 +146,6 @@ impl ReadMachine {
     }
 
     /// Adapts the sizes to a new route. [`ReadMachine::restart`] must follow.
-    #[doc(hidden)]
     pub fn resize(&mut self, from: &Route, to: &Route) {
         self.sizes = self.sizes.for_list(from.owners.len(), to.owners.len(), self.n_max);
     }
@@ -199,14 +195,12 @@ impl ReadMachine {
     }
 
     /// The primary that a hedge would contact.
-    #[doc(hidden)]
     #[inline]
     pub fn next_primary(&self) -> Option<StoreId> {
         self.next.front().copied()
     }
 
     /// The replicas that have yet to reply.
-    #[doc(hidden)]
     pub fn awaited(&self) -> impl Iterator<Item = StoreId> {
         self.contacts.iter().filter(|contact| contact.state == State::Waiting).map(|contact| contact.store)
     }
@@ -244,7 +238,6 @@ impl ReadMachine {
     }
 
     /// The replicas that answered, each with its encoded object.
-    #[doc(hidden)]
     pub fn objects(&self) -> impl Iterator<Item = (StoreId, &Option<Bytes>)> + Clone {
         self.contacts.iter().filter_map(|contact| match &contact.state {
             State::Answered { object, .. } => Some((contact.store, object)),

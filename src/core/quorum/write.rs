@@ -90,7 +90,6 @@ pub struct WriteMachine {
     answered: bool,
     /// Whether a write that has its quorum through fallbacks still waits for a majority of primaries, while it can get
     /// one. A read of primaries could otherwise miss it.
-    #[doc(hidden)]
     pub prefers_primaries: bool,
 }
 
@@ -107,7 +106,6 @@ impl WriteMachine {
     }
 
     /// Like [`WriteMachine::start`], but resizes the quorums for a set of another size, up to `n_max` primaries.
-    #[doc(hidden)]
     pub fn start_up_to(
         n_max: u8,
         sizes: QuorumSizes,
@@ -257,7 +255,6 @@ impl WriteMachine {
     }
 
     /// Options that give another write the same quorums, even if the replication factor changes before it starts.
-    #[doc(hidden)]
     pub fn options(&self) -> Options {
         let QuorumSizes { n, needed, primaries, sloppy } = self.sizes();
         let (w, pw) = (Some(named(needed, n)), Some(named(primaries, n)));

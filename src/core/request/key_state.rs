@@ -54,7 +54,6 @@ impl PartialEq for CollectionState {
 
 impl Eq for CollectionState {}
 
-#[doc(hidden)]
 impl KeyState {
     pub fn with_environment(mut self, environment: Environment) -> KeyState {
         self.collections.environment = Some(environment);
@@ -75,7 +74,6 @@ impl KeyState {
     }
 
     /// Lets a mergeable value record which writes have set its TTL. Every node must run release 0.1.4 or newer.
-    #[doc(hidden)]
     pub fn enable_ttl_register(&mut self) {
         self.collections.enables_ttl_register = true;
     }
@@ -134,7 +132,6 @@ impl KeyState {
     }
 
     /// Likewise, including streams.
-    #[doc(hidden)]
     pub fn any_kind_to_wake(&self) -> Option<Kind> {
         let CollectionState { changed, wakes_waiters, .. } = &self.collections;
         let collection = changed.as_ref().filter(|_| *wakes_waiters)?;
@@ -316,7 +313,6 @@ impl KeyState {
     }
 
     /// Also returns the counter that the write stores.
-    #[doc(hidden)]
     pub fn into_write(self, now_ms: u64) -> (Operation, Option<Counter>) {
         let writer = self.writer();
         let KeyState { key, context, mut value, mut metadata, expires_ms, mut collections, .. } = self;

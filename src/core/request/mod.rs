@@ -10,7 +10,6 @@ use bytes::Bytes;
 pub use edit::{Change, Condition, Edit, Edited, Interpret, Lifetime, Setting};
 pub use failure::{Failure, FailureKind};
 pub use key_state::KeyState;
-#[doc(hidden)]
 pub use key_state::KeyState as Held;
 use serde::{Deserialize, Serialize};
 

@@ -208,7 +208,6 @@ impl Ring {
     }
 
     /// Counts the partitions for which at most half of the primaries are reached. A store without a node never is.
-    #[doc(hidden)]
     pub fn partitions_without_majority(&self, is_reached: impl Fn(NodeId) -> bool) -> usize {
         let reached: Vec<_> = self.members().iter().map(|m| m.node != NodeId::NONE && is_reached(m.node)).collect();
         let lacks =

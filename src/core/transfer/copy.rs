@@ -121,7 +121,6 @@ impl Transfer {
     }
 
     /// Discards what has been received but not stored, and resumes from the checkpoint.
-    #[doc(hidden)]
     pub fn restart(&mut self) {
         (self.stage, self.storing) = (Stage::Freeze, vec![]);
     }

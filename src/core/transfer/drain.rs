@@ -134,7 +134,6 @@ impl Drain {
     }
 
     /// The number of unreadable keys of which no primary has a readable version.
-    #[doc(hidden)]
     pub fn unreplicated(&self) -> u64 {
         self.unreplicated
     }

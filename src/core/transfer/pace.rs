@@ -25,7 +25,6 @@ impl Pace {
     }
 
     /// A debt is repaid at the new rate.
-    #[doc(hidden)]
     pub fn set_rate(&mut self, bytes_per_s_max: u64) {
         self.bytes_per_s_max = bytes_per_s_max;
     }

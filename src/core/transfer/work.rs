@@ -144,7 +144,6 @@ pub trait Work {
     fn failed(&mut self);
 
     /// The search that can answer the [`Ask::Clocks`] steps without a scan. An executor runs all of it or none.
-    #[doc(hidden)]
     fn log_search(&mut self) -> Option<&mut LogSearch> {
         None
     }

@@ -15,7 +15,6 @@ use crate::collection::{self, merge};
 const STRIPPED_EXPIRY_MS: Option<u64> = Some(0);
 
 impl Sibling {
-    #[doc(hidden)]
     pub fn is_stripped(&self) -> bool {
         self.expires_ms == STRIPPED_EXPIRY_MS
             && (self.value_bytes() == 0 || self.stripped_deadline_ms().is_some() || merge::value_of(self).is_some())
@@ -38,26 +37,22 @@ impl Sibling {
 
 impl Object {
     /// Whether any sibling still stores a value, expired or not.
-    #[doc(hidden)]
     pub fn has_value(&self) -> bool {
         self.siblings.iter().any(Sibling::has_value)
     }
 
     /// Whether a value has a TTL and siblings, and so may expire before its key does.
-    #[doc(hidden)]
     #[inline]
     pub fn has_expiring_sibling(&self) -> bool {
         self.siblings.len() > 1 && self.is_strippable(u64::MAX)
     }
 
     /// Whether [`Object::strip`] would change anything.
-    #[doc(hidden)]
     pub fn is_strippable(&self, until_ms: u64) -> bool {
         self.siblings.iter().any(|sibling| sibling.is_strippable(until_ms))
     }
 
     /// Strips the values that expired at or before `until_ms`. Returns the latest of their expiry times, if any.
-    #[doc(hidden)]
     pub fn strip(&mut self, until_ms: u64) -> Option<u64> {
         let mut latest = None;
         for sibling in self.siblings.iter_mut().filter(|sibling| sibling.is_strippable(until_ms)) {

@@ -33,10 +33,8 @@ const LEGACY_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 /// The claim under which a write is proposed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ballot {
-    #[doc(hidden)]
     pub time: Timestamp,
     /// Whether an earlier proposal has succeeded under this claim.
-    #[doc(hidden)]
     pub is_retained: bool,
 }
 
@@ -98,7 +96,6 @@ impl Fence {
     }
 
     /// The fence of a replica that granted ballots up to `ceiling` before it restarted.
-    #[doc(hidden)]
     pub fn after_restart(memory: Duration, ceiling: Timestamp) -> Fence {
         Fence {
             memory,
@@ -113,7 +110,6 @@ impl Fence {
     }
 
     /// Grants a claim and locks the key, or returns the ballot that a retry must exceed.
-    #[doc(hidden)]
     pub fn grant(&mut self, key: &Bytes, request: ClaimRequest, now: Duration) -> Result<(), Timestamp> {
         let ClaimRequest { ballot, by, written, is_plausible } = request;
         self.forget(now);
@@ -139,14 +135,12 @@ impl Fence {
     }
 
     /// Ends a claim's lock; its promise remains. Returns whether this is the key's latest claim.
-    #[doc(hidden)]
     pub fn unlock(&mut self, key: &[u8], ballot: Timestamp, by: StoreId) -> bool {
         let claim = self.claims.get_mut(key).filter(|claim| (claim.ballot, claim.by) == (ballot, by));
         claim.map(|claim| claim.locked_until = Duration::ZERO).is_some()
     }
 
     /// Decides on a proposal for a key whose newest command has the timestamp `newest`.
-    #[doc(hidden)]
     pub fn accept(&mut self, key: &Bytes, ballot: Ballot, by: StoreId, newest: Timestamp) -> Decision {
         if mutant!(IgnoreClaims) || ballot.is_retained && mutant!(ContinueFencedClaim) {
             return Decision::Accept;

@@ -74,7 +74,6 @@ pub enum Time {
     Claimed(Timestamp),
     /// The write's mergeable value already names its dot and timestamp, and was computed from exactly the version in
     /// its context. The ballot is that of its claim, if it has one.
-    #[doc(hidden)]
     Stamped(merge::Stamp, Option<Ballot>),
 }
 
@@ -108,14 +107,12 @@ pub struct Doubt {
 
 impl Record {
     /// The dot of this replica's next write. A new actor is reserved for the caller.
-    #[doc(hidden)]
     pub fn next_dot(&self, life: &mut Life) -> Dot {
         let actor = life.actor(self.mark, &self.object.context);
         Dot { actor, counter: self.object.context.vector.get(actor) + 1 }
     }
 
     /// Whether a write that was computed from the version `seen`, with a dot from [`Record::next_dot`], is still valid.
-    #[doc(hidden)]
     pub fn accepts(&self, dot: Dot, seen: &Context, life: &Life) -> bool {
         let context = &self.object.context;
         dot.actor.incarnation == life.incarnation

@@ -43,7 +43,6 @@ impl Sibling {
     }
 
     /// Whether a plain write or an edit made it. Of such siblings a merge keeps only the newest.
-    #[doc(hidden)]
     pub fn is_command(&self) -> bool {
         clock::is_command(self.time)
     }
@@ -195,7 +194,6 @@ impl Object {
 
     /// When `sibling` was written, in milliseconds since 1970. A write under a retained claim has the claim's
     /// timestamp, and records its own time in the context.
-    #[doc(hidden)]
     pub fn written_ms(&self, sibling: &Sibling) -> u64 {
         let is_only_edit = self.siblings.len() == 1 && clock::is_edit(sibling.time);
         clock::wall_ms(if is_only_edit { self.context.time } else { sibling.time })

@@ -75,14 +75,12 @@ impl Record {
     }
 
     /// Whether an encoded record has a collection with pages. Reads only the flags.
-    #[doc(hidden)]
     #[inline]
     pub fn is_paged(stored: &[u8]) -> bool {
         stored.first().is_some_and(|flags| flags & !(MARKED | FADING) == COLLECTION | PAGED)
     }
 
     /// The record with an invalid header, so that it counts as corrupt and is repaired from other replicas.
-    #[doc(hidden)]
     pub fn invalidated(stored: &[u8]) -> Bytes {
         [&[u8::MAX], stored].concat().into()
     }
@@ -114,7 +112,6 @@ impl Record {
         header(stored).map(|header| (header.mark, stored.slice(header.length..)))
     }
 
-    #[doc(hidden)]
     #[inline]
     pub fn check_header(stored: &[u8]) -> Result<(), Malformed> {
         header(stored).map(drop)

@@ -60,7 +60,6 @@ pub struct Frontend {
     /// Held by the connection whose handshake starts next.
     turn: Arc<tokio::sync::Mutex<()>>,
     /// Why clients would reject the certificates in use, as of the last check.
-    #[doc(hidden)]
     pub certificate_problems: Arc<ArcSwap<Vec<String>>>,
 }
 
@@ -133,7 +132,6 @@ impl Frontend {
     }
 
     /// Like [`Frontend::open`], for a port whose connections stay pending after `receive`, up to `pending_max`.
-    #[doc(hidden)]
     pub fn accept<T: Future<Output = ()> + 'static>(
         &self,
         name: &'static str,
@@ -188,7 +186,6 @@ impl Frontend {
     }
 
     /// Runs `work` for a pending connection. Drops it and returns `None` if the connection is evicted first.
-    #[doc(hidden)]
     pub async fn unless_evicted<T>(
         &self,
         name: &str,
@@ -223,7 +220,6 @@ impl Frontend {
     }
 
     /// Admits a client's connection to a port, or counts and logs its refusal.
-    #[doc(hidden)]
     pub fn admit(&self, api: Api, from: SocketAddr) -> Option<Permit> {
         let connections = &self.stats.workload.connections;
         let port = &self.clients[api as usize];
@@ -240,7 +236,6 @@ impl Frontend {
     }
 
     /// Keeps the workload statistics current and flushes the audit log's summaries, also when no client connects.
-    #[doc(hidden)]
     pub async fn tick_workload(self, mut stop: watch::Receiver<bool>) {
         while timeout(CHECK_INTERVAL, stop.changed()).await.is_err() {
             self.stats.workload.tick();

@@ -21,7 +21,6 @@ pub fn format(number: f64, digits: i32) -> String {
 }
 
 /// The fewest digits that identify the number, with an exponent where Redis 7.4 has one.
-#[doc(hidden)]
 pub fn format_shortest(number: f64) -> String {
     if number.is_nan() {
         return "nan".into();

@@ -1,4 +1,4 @@
-//! What a Redis client sends, for `kv::fuzzing`: a byte that says how it arrives, then the stream.
+//! What a Redis client sends, for `make fuzz`: a byte that says how it arrives, then the stream.
 
 use bytes::{Bytes, BytesMut};
 use kv_core::glob::Pattern;

@@ -31,7 +31,6 @@ pub struct Admission {
     bytes: AtomicU64,
     /// The moving average of read sizes.
     read_bytes: AtomicU64,
-    #[doc(hidden)]
     pub progress: Arc<ProgressMonitor>,
 }
 
@@ -87,7 +86,6 @@ impl Admission {
     }
 
     /// The memory that a request is charged for, including the likely size of its answer.
-    #[doc(hidden)]
     pub fn expected_bytes(&self, request: &Request) -> u64 {
         let answer = if request.operation.is_write() { 0 } else { self.read_bytes.load(Ordering::Relaxed) };
         OVERHEAD_BYTES + request.weight() as u64 + answer

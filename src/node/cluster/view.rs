@@ -42,7 +42,6 @@ impl RingView {
     }
 
     /// Whether the bucket uses local quorums by default.
-    #[doc(hidden)]
     #[inline]
     pub fn is_zoned(&self, bucket: &[u8]) -> bool {
         self.has_zoned_buckets && self.buckets.settings(bucket).locality == Locality::Zone
@@ -69,7 +68,6 @@ impl RingView {
     }
 
     /// The fewest primaries that a local quorum of `own` may refer to, in a bucket with `n` replicas.
-    #[doc(hidden)]
     pub fn fewest_zone_primaries(&self, own: StoreId, n: u8) -> u8 {
         let zone = self.ring.member(own).map(|member| &member.zone);
         let is_near = Vec::from_iter(self.ring.members().iter().map(|member| Some(&member.zone) == zone));
@@ -79,7 +77,6 @@ impl RingView {
 
     /// The nodes that the default bucket's reads and writes need. A quorum above a majority does not count, because the
     /// loss of one node would then make all others unready.
-    #[doc(hidden)]
     pub fn default_quorum(&self) -> usize {
         let bucket = self.buckets.settings(DEFAULT_BUCKET.as_bytes());
         let primaries = self.ring.slices().first().map_or(1, |slice| slice.owners.len() as u8);
@@ -93,7 +90,6 @@ impl RingView {
     }
 
     /// The stores that should be a shard's voters, starting with its preferred leader.
-    #[doc(hidden)]
     pub fn shard_voters(&self, bucket: &[u8], spec: &ShardSpec) -> Vec<StoreId> {
         let mut voters = target_voters(&spec.slice(bucket, &self.ring), self.buckets.settings(bucket));
         let leader = self.leaders.get_or_init(|| self.spread_leaders()).get(&spec.group.id);

@@ -32,12 +32,10 @@ impl SharedImpairments {
 
 impl NodeHandle {
     /// It includes this node's impairment even before the node has announced that.
-    #[doc(hidden)]
     pub fn ranking(&self) -> Arc<Ranking> {
         self.inner.impairments.ranking.load_full()
     }
 
-    #[doc(hidden)]
     pub fn impaired_nodes(&self) -> ImpairedNodes {
         let ranking = self.ranking();
         let view = self.ring.load();
@@ -74,12 +72,10 @@ impl NodeHandle {
         self.ranking().fitness(self.start.store) == Fitness::Isolated
     }
 
-    #[doc(hidden)]
     pub fn broken_links(&self) -> BrokenLinks {
         lock(&self.inner.impairments.broken_links).clone()
     }
 
-    #[doc(hidden)]
     pub fn on_peer_handshake(&self, peer: Start) {
         self.stats.links.on_handshake(peer);
     }

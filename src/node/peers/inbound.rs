@@ -38,7 +38,6 @@ use crate::peers::stores::arbiter_of;
 use crate::runtime::env::{Moment, now};
 use crate::runtime::tasks;
 
-#[doc(hidden)]
 pub async fn serve(node: NodeHandle, arbiter: usize, from: StoreId, stream: Stream) -> io::Result<()> {
     let oldest = node.redis.gate.newest().map_or(PEER_VERSION_MIN, |feature| feature as u16);
     serve_peer(node, arbiter, from, oldest, stream).await

@@ -103,7 +103,6 @@ impl NodeHandle {
     }
 
     /// Resolves once the coordination service has the record.
-    #[doc(hidden)]
     pub async fn publish_loss(&self, name: &str, description: String) {
         let record = LossRecord { description, since_ms: self.env.wall_ms() };
         loop {

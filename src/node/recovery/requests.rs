@@ -20,7 +20,6 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
 
 impl NodeHandle {
     /// The most urgent problem comes first.
-    #[doc(hidden)]
     #[boxed]
     pub async fn problems(&self) -> Vec<Problem> {
         let read = async { read_circumstances(&**self.gateway.shared_session().load_full()?).await.ok() };

@@ -99,7 +99,6 @@ impl NodeHandle {
     }
 
     /// The reports of this store and of the peers that answer.
-    #[doc(hidden)]
     #[boxed]
     pub async fn store_reports(&self) -> Vec<StoreReport> {
         self.collect_reports(None).await
@@ -151,7 +150,6 @@ impl NodeHandle {
     }
 
     /// The copies as this node's ring and its peers show them, without the coordination service.
-    #[doc(hidden)]
     #[boxed]
     pub async fn copies(&self) -> Copies {
         let view = self.ring.load_full();
@@ -159,7 +157,6 @@ impl NodeHandle {
     }
 
     /// A quick test that asks no other node. If it fails, this node is not among [`Copies::recovering_nodes`].
-    #[doc(hidden)]
     pub fn may_be_recovering(&self) -> bool {
         let report = self.store_report(None);
         !report.incomplete.is_empty()

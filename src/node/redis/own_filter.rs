@@ -203,7 +203,6 @@ impl NodeHandle {
     }
 
     /// Resolves when the subscriptions up to this version may be confirmed.
-    #[doc(hidden)]
     pub async fn await_subscriptions(&self, version: FilterVersion) {
         loop {
             let acknowledged = self.redis.broker.filter.acknowledged.notified();

@@ -250,7 +250,6 @@ impl NodeHandle {
     }
 
     /// Returns the number of receivers in the cluster. Messages that one arbiter publishes arrive in order.
-    #[doc(hidden)]
     pub async fn publish(&self, arbiter: usize, kind: TopicKind, channel: Bytes, payload: Bytes) -> u64 {
         let source = Source::Node { store: self.start.store, arbiter: arbiter as u16 };
         let new = || Arc::new(Publisher::new(source, arbiter, Position { term: self.start.number, number: 0 }, 0));

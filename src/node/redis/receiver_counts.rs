@@ -9,7 +9,6 @@ use crate::NodeHandle;
 impl NodeHandle {
     /// The number of subscribers that a transactional bucket's message would reach now. `None` if another node may have
     /// any, or if this one has too many patterns to try at once.
-    #[doc(hidden)]
     pub fn count_receivers(&self, kind: TopicKind, channel: &[u8]) -> Option<u64> {
         let peers = peers(self);
         if !peers.is_empty() {

@@ -39,7 +39,6 @@ impl ExpectedRepeats {
 }
 
 impl NodeHandle {
-    #[doc(hidden)]
     pub async fn announce_repeat(&self, digest: u64) {
         if !self.has_single_primary() {
             self.request_peers(0, None, PeerRequest::ExpectRepeat { digest }, ANNOUNCE_TIMEOUT).await;

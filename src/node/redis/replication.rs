@@ -38,7 +38,6 @@ struct Progress {
 impl NodeHandle {
     /// Raises `held` to the number of primaries that durably hold the acknowledged writes of every key, or later
     /// versions. Returns once that reaches `wanted`, which may be never. `held` must start as the writes' lowest W.
-    #[doc(hidden)]
     pub async fn await_replicas(&self, arbiter: usize, keys: &[Key], wanted: usize, held: &Cell<usize>) {
         let (w, mut pause) = (held.get().max(1), PAUSE_MIN);
         let mut progress = Vec::from_iter(keys.iter().map(|_| Progress::default()));

@@ -27,13 +27,11 @@ const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(2);
 const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeHandle {
-    #[doc(hidden)]
     pub fn collection_environment(&self) -> Environment {
         self.redis.environment(&self.config.node, self.env.timestamp())
     }
 
     /// Waits out the moment after a node's first start in which it cannot know whether its peers support collections.
-    #[doc(hidden)]
     pub async fn await_collections(&self) {
         self.redis.gate.settled().await;
     }
@@ -42,7 +40,6 @@ impl NodeHandle {
     ///
     /// # Errors
     /// Those of the program, or [`PageError::Missing`] if the replica lacks the version or does not answer.
-    #[doc(hidden)]
     #[boxed]
     pub async fn query(
         &self,
@@ -65,14 +62,12 @@ impl NodeHandle {
     }
 
     /// Has the local replica read all pages of a collection, so that it notices the damage and is repaired.
-    #[doc(hidden)]
     pub fn verify_collection(&self, key: &Key) {
         let partition = self.ring.load().ring.partition_of(key);
         self.replicas[arbiter_of(partition, self.replicas.len())].do_send(VerifyPages(key.clone()));
     }
 
     /// The subscriber counts in the cluster of the named topics, which must be distinct, or of all.
-    #[doc(hidden)]
     #[boxed]
     pub async fn topics(&self, arbiter: usize, kind: TopicKind, names: Option<Vec<Bytes>>) -> BTreeMap<Bytes, u64> {
         let mut counts = BTreeMap::from_iter(self.redis.broker.topics(kind, names.as_deref()));
@@ -84,7 +79,6 @@ impl NodeHandle {
     }
 
     /// Lists or closes Redis connections on this node and on the peers that answer.
-    #[doc(hidden)]
     #[boxed]
     pub async fn query_clients(&self, arbiter: usize, query: ClientQuery) -> MatchedClients {
         // A peer may itself wait for one request timeout.
@@ -114,7 +108,6 @@ impl NodeHandle {
     }
 
     /// Makes this node and the reachable peers read the function libraries again before their next use.
-    #[doc(hidden)]
     pub async fn invalidate_functions(&self) {
         self.redis.function_changes.fetch_add(1, Ordering::SeqCst);
         self.request_peers(0, None, PeerRequest::InvalidateFunctions, INVALIDATION_TIMEOUT).await;

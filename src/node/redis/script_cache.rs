@@ -105,7 +105,6 @@ impl ScriptCache {
 
 impl NodeHandle {
     /// Looks up a hexadecimal digest on this node, then on every reachable peer.
-    #[doc(hidden)]
     pub async fn find_script(&self, digest: &[u8]) -> Option<Bytes> {
         if let Some(source) = self.redis.scripts.get(digest) {
             return Some(source);
@@ -117,7 +116,6 @@ impl NodeHandle {
     }
 
     /// Empties the cache of this node and of every reachable peer.
-    #[doc(hidden)]
     pub async fn flush_scripts(&self) {
         self.redis.scripts.serve(ScriptRequest::Flush);
         self.broadcast(ScriptRequest::Flush).await;

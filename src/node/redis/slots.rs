@@ -51,7 +51,6 @@ impl SlotMap {
 
 impl NodeHandle {
     /// `None` if no reachable node can serve clients.
-    #[doc(hidden)]
     #[boxed]
     pub async fn look_up_slots(&self, arbiter: usize) -> Option<Arc<SlotMap>> {
         let began = self.env.uptime();

@@ -110,7 +110,6 @@ impl Discovery {
 
 impl NodeHandle {
     /// Offers this node's Redis port to clients, and announces changes of the master, until `stop` changes.
-    #[doc(hidden)]
     pub fn advertise_redis(&self, config: FailoverConfig, bound_port: u16, mut stop: watch::Receiver<bool>) {
         let (node, store, started_ms) = (self.config.node.id, self.start.store, self.env.wall_ms());
         let address = self.redis.discovery.config.get_or_init(|| config).address(&self.config.node, bound_port);
@@ -151,7 +150,6 @@ impl NodeHandle {
     }
 
     /// `None` if no reachable node can serve clients. All nodes announce later changes under `master_name` too.
-    #[doc(hidden)]
     #[boxed]
     pub async fn topology(&self, arbiter: usize, master_name: Option<String>) -> Option<Topology> {
         let (discovery, peers) = (&self.redis.discovery, self.inner.health.load_full());
@@ -243,7 +241,6 @@ impl NodeHandle {
 
     /// Whether a client whose command has failed should look for another node. The connections of Sentinel and Cluster
     /// clients look like any other, so this holds for all connections once there are such clients.
-    #[doc(hidden)]
     pub fn redirects_clients(&self) -> bool {
         let discovery = &self.redis.discovery;
         (discovery.is_cluster_mode() || lock(&discovery.state).is_used) && self.is_cut_off()

@@ -86,7 +86,6 @@ impl WakeRoutes {
 
 impl NodeHandle {
     /// Asks for the wake-ups of keys that a client has just found empty.
-    #[doc(hidden)]
     pub fn request_wake_ups(&self, arbiter: usize, keys: &[Key], kind: Kind) {
         let (keys, view) = (self.redis.waiters.routes.take_due(keys, kind), self.ring.load());
         let mut tokens = BTreeMap::<StoreId, Vec<u64>>::new();

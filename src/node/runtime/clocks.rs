@@ -98,7 +98,6 @@ impl Clocks {
     }
 
     /// The peers' times that are far from this node's, for as long as no majority has told which is correct.
-    #[doc(hidden)]
     pub fn disputing_ms(&self, at: impl Fn() -> BootTime) -> Vec<u64> {
         if self.agreed.load(Ordering::Relaxed) != UNKNOWN {
             return vec![];
@@ -109,7 +108,6 @@ impl Clocks {
     }
 
     /// Whether the majority contradicts the clock of a peer, or with `None` that of this node.
-    #[doc(hidden)]
     pub fn is_skewed(&self, peer: Option<StoreId>) -> bool {
         let state = lock(&self.state);
         let clock = peer.map_or(Some(&state.own), |peer| state.others.get(&peer));

@@ -52,7 +52,6 @@ impl BootTime {
     }
 
     /// Zero if `earlier` is later.
-    #[doc(hidden)]
     pub fn since(self, earlier: BootTime) -> Duration {
         Duration::from_nanos(self.nanos.saturating_sub(earlier.nanos))
     }
@@ -85,19 +84,15 @@ pub trait Observer: Send + Sync {
     fn published(&self, _store: StoreId, _ring: &Ring) {}
 
     /// The leader of a transactional bucket relies on the promises of these followers for this long, by its own clock.
-    #[doc(hidden)]
     fn read_lease(&self, _group: u64, _term: u64, _followers: &[StoreId], _duration: Duration) {}
 
     /// `store` voted in an election of a transactional bucket.
-    #[doc(hidden)]
     fn voted(&self, _group: u64, _store: StoreId, _term: u64) {}
 
     /// A replica applied the batch with this number, term and digest.
-    #[doc(hidden)]
     fn applied_batch(&self, _group: u64, _batch: (u64, u64, u64), _time_ms: u64) {}
 
     /// The replica of a transactional bucket could not read or verify its data.
-    #[doc(hidden)]
     fn found_damaged_replica(&self) {}
 }
 
@@ -210,13 +205,11 @@ impl Env {
         Env { settings: Arc::new(settings), ..self }
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn with_clock_rate(self, clock_rate: f64) -> Env {
         Env { clock_rate, ..self }
     }
 
-    #[doc(hidden)]
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
@@ -230,12 +223,10 @@ impl Env {
         matches!(self.placement, Placement::Arbiters(..))
     }
 
-    #[doc(hidden)]
     pub fn watchdog(&self) -> &Watchdog {
         &self.watchdog
     }
 
-    #[doc(hidden)]
     pub fn workers(&self) -> &Workers {
         &self.workers
     }
@@ -262,7 +253,6 @@ impl Env {
         self.clocks.horizon_ms(horizon, members, self.wall_ms(), self.boot_time())
     }
 
-    #[doc(hidden)]
     pub fn uptime(&self) -> Duration {
         self.made.elapsed()
     }
@@ -301,7 +291,6 @@ impl Env {
     }
 
     /// When this start of the node began, or later if the machine was suspended since.
-    #[doc(hidden)]
     pub fn started(&self) -> BootTime {
         let uptime = self.drifted_uptime();
         BootTime::after_boot(self.since_boot().saturating_sub(uptime))

@@ -5,7 +5,6 @@ mod delays;
 mod histogram;
 mod links;
 mod names;
-#[doc(hidden)]
 pub mod storage;
 mod traffic;
 pub mod workload;
@@ -65,16 +64,12 @@ pub struct Stats {
     peer_requests: AtomicU64,
     peer_pings: AtomicU64,
     expiring_sibling_writes: AtomicU64,
-    #[doc(hidden)]
     pub traffic: Traffic,
     pub(crate) delays: delays::DelayMeter,
     pub(crate) links: links::LinkMeter,
     pub(crate) zones: zones::ZoneGauges,
-    #[doc(hidden)]
     pub workload: Workload,
-    #[doc(hidden)]
     pub storage: storage::StorageStats,
-    #[doc(hidden)]
     pub copying: copying::CopyMeter,
 }
 
@@ -158,7 +153,6 @@ impl Stats {
     }
 
     /// Counts commands of one request to a leader, all of which have succeeded. `misses` of them found no value.
-    #[doc(hidden)]
     pub fn record_commands(&self, kind: Kind, took: Option<Duration>, count: u64, misses: u64) {
         if count == 0 {
             return;
@@ -182,7 +176,6 @@ impl Stats {
     }
 
     /// Reads that found a value, and reads that found none.
-    #[doc(hidden)]
     pub fn hits_and_misses(&self) -> (u64, u64) {
         (self.requests(Kind::Read, Outcome::Ok), self.requests(Kind::Read, Outcome::NotFound))
     }
@@ -201,13 +194,11 @@ impl Stats {
     }
 
     /// For the leader of a transactional bucket.
-    #[doc(hidden)]
     pub fn count_expired_keys(&self, count: u64) {
         self.expired_keys.fetch_add(count, Ordering::Relaxed);
     }
 
     /// How often this node has stripped expired values from a key, or deleted an expired key as a leader.
-    #[doc(hidden)]
     pub fn expired_keys(&self) -> u64 {
         self.expired_keys.load(Ordering::Relaxed)
     }

@@ -21,7 +21,6 @@ const NICENESS: i32 = 5;
 static KEEPS_PRIORITY: AtomicBool = AtomicBool::new(false);
 
 /// For a process that would be killed for changing a thread's priority.
-#[doc(hidden)]
 pub fn keep_worker_priority() {
     KEEPS_PRIORITY.store(true, Relaxed);
 }

@@ -58,7 +58,6 @@ impl DiskHome {
     }
 
     /// Sets the memory for the engine's memtables, which the released [`Settings`] has no field for.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_memtable_bytes(self, memtable_bytes: u64) -> DiskHome {
         DiskHome { memtable_bytes, ..self }
@@ -66,7 +65,6 @@ impl DiskHome {
 
     /// Declares the store an old copy. It then counts as one whose journal was cut, and no peer knows of a later start:
     /// its start number becomes the Unix time in seconds.
-    #[doc(hidden)]
     pub fn declare_snapshot(&mut self, now_ms: u64) -> Result<(), StorageError> {
         let cut = JournalCut { detail: "the store was restored from a snapshot".into(), lacks_synced_writes: true };
         cut::record(&self.directory.engine_path()?, &cut)?;

@@ -134,7 +134,6 @@ impl MemoryDirectory {
     }
 
     /// No home may be open on it. The next start counts as one after a crash.
-    #[doc(hidden)]
     pub fn raise_start(&self, start: u64) {
         let mut metadata = lock(&self.metadata);
         metadata.was_clean = false;

@@ -4,7 +4,6 @@
 //! workspace therefore imports this crate under the name `log`, and a message from `kv_node::actors::replica` gets the
 //! target `kv::node::replica`.
 
-#[doc(hidden)]
 pub use log::log as with_target;
 pub use log::{Level, LevelFilter, Metadata, Record, logger, max_level};
 
@@ -39,7 +38,6 @@ const TARGETS: &[(&str, &str)] = &[
 ];
 
 /// A log target that is computed at compile time.
-#[doc(hidden)]
 pub struct Target {
     bytes: [u8; 96],
     length: usize,

@@ -54,7 +54,6 @@ async fn next(signal: &mut Option<Signal>) {
 }
 
 /// Whether the process inherited this signal as ignored. Always false without `/proc`.
-#[doc(hidden)]
 pub fn is_ignored(signal: SignalKind) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());

@@ -96,7 +96,6 @@ impl Tls {
 
     /// A handle to the same file, with the certificate at `public` for the HTTP and Redis ports.
     #[cfg(feature = "server")]
-    #[doc(hidden)]
     pub fn with_public(&self, public: PathBuf) -> Tls {
         Tls(Arc::new(Inner { public: Some(PublicCertificate::new(public)), ..Inner::new(self.path().into()) }))
     }
@@ -106,7 +105,6 @@ impl Tls {
     }
 
     #[cfg(feature = "server")]
-    #[doc(hidden)]
     pub fn public(&self) -> Option<&PublicCertificate> {
         self.0.public.as_ref()
     }

@@ -34,7 +34,6 @@ impl Transport {
     }
 
     /// Lets a node connect to nodes that have a password.
-    #[doc(hidden)]
     pub fn with_proof(self, proof: Proof) -> Transport {
         Transport { proof: (proof != Proof::default()).then(|| proof.into()), ..self }
     }
@@ -50,13 +49,11 @@ impl Transport {
     }
 
     /// Like [`Transport::connect`], without the name lookup.
-    #[doc(hidden)]
     pub async fn connect_to(&self, destination: &Destination<'_>, cluster: Option<&str>) -> io::Result<Stream> {
         self.secure(destination.connect().await?, destination, cluster).await
     }
 
     /// Starts TLS, if it is configured, on a new connection to `destination`.
-    #[doc(hidden)]
     pub async fn secure(
         &self,
         stream: Stream,
@@ -75,7 +72,6 @@ impl Transport {
     }
 
     /// Like [`Transport::connect`], inside a connection that another node relays.
-    #[doc(hidden)]
     pub async fn connect_through(&self, relayed: Stream, cluster: Option<&str>) -> io::Result<Stream> {
         // The inner connection has no socket of its own, and is private only if it has its own TLS.
         let socket = crate::net::Socket::Simulated(Box::new(relayed));
@@ -93,7 +89,6 @@ impl Transport {
 
     /// Like [`Transport::accept`], but presents the public certificate if there is one.
     #[cfg(feature = "server")]
-    #[doc(hidden)]
     pub async fn accept_public(&self, stream: Stream) -> io::Result<Stream> {
         self.accept_with(Tls::public_server, stream).await
     }

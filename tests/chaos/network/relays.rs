@@ -32,9 +32,9 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use bytes::BytesMut;
-    use kv::core::id::{ClusterId, NodeId, Start, StoreId};
-    use kv::wire::frame::{GREETING, encode};
-    use kv::wire::handshake::{Hello, Role};
+    use kv_core::id::{ClusterId, NodeId, Start, StoreId};
+    use kv_wire::frame::{GREETING, encode};
+    use kv_wire::handshake::{Hello, Role};
     use kv_testing::relay::{Link, Party};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};

@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kv::core::id::StoreId;
-use kv::wire::frame::{self, FrameLimits, FrameReader, GREETING};
-use kv::wire::handshake::{Hello, Welcome};
-use kv::wire::message::{ToClient, ToNode};
-use kv::wire::net::{Listener, Stream};
-use kv::wire::tree::TreeFailure;
+use kv_core::id::{StoreId};
+use kv_wire::frame::{self, FrameLimits, FrameReader, GREETING};
+use kv_wire::handshake::{Hello, Welcome};
+use kv_wire::message::{ToClient, ToNode};
+use kv_wire::net::{Listener, Stream};
+use kv_wire::tree::{TreeFailure};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -103,7 +103,7 @@ async fn serve(stream: Stream, state: Arc<State>) {
 }
 
 /// Ends when the connection does, in whichever way.
-struct Visited(Arc<kv::node::gateway::GatewayConnection>);
+struct Visited(Arc<kv_node::admin::gateway::GatewayConnection>);
 
 impl Drop for Visited {
     fn drop(&mut self) {

@@ -1,10 +1,7 @@
 //! What fake nodes show.
 
-use kv::core::id::{Epoch, NodeId};
-use kv::wire::report::{
-    BackupAnswer, ClusterReport, HeldReport, Inspect, Inspection, LatencyReport, LocateReport, PeerReport, Phase,
-    ReplicaReport, Role, ServiceReport, SiblingReport, StatsReport, StatusReport,
-};
+use kv_core::id::{Epoch, NodeId};
+use kv_wire::report::{BackupAnswer, ClusterReport, HeldReport, Inspect, Inspection, LatencyReport, LocateReport, PeerReport, Phase, ReplicaReport, Role, ServiceReport, SiblingReport, StatsReport, StatusReport};
 
 use super::{CLUSTER, State};
 
@@ -92,7 +89,7 @@ impl State {
     }
 }
 
-fn peer(member: &kv::core::ring::Member) -> PeerReport {
+fn peer(member: &kv_core::ring::Member) -> PeerReport {
     PeerReport {
         node: member.node,
         address: member.address.clone(),

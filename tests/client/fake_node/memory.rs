@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv::core::bucket::BlindWrite;
-use kv::core::id::NodeId;
-use kv::core::key::Key;
-use kv::core::request::{Answer, Operation, Value};
-use kv::wire::list::{ListPage, ListRequest, Listed};
+use kv_core::bucket::{BlindWrite};
+use kv_core::id::{NodeId};
+use kv_core::key::{Key};
+use kv_core::request::{Answer, Operation, Value};
+use kv_wire::list::{ListPage, ListRequest, Listed};
 
 #[derive(Default)]
 pub struct Memory {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kv::testing::free_addresses;
+use kv_testing::{free_addresses};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::programs::{named_by, run};
 use kv_test_support::resp::{Redis, Reply};

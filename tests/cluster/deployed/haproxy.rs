@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 
-use kv::wire::dial::dial;
-use kv::wire::handshake::Welcome;
-use kv::wire::tls::Transport;
+use kv_wire::dial::{dial};
+use kv_wire::handshake::{Welcome};
+use kv_wire::tls::{Transport};
 use kv_test_support::http::Http;
 use kv_test_support::native::hello;
 use kv_test_support::resp::Redis;

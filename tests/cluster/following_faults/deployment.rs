@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use ::redis::{Connection, FromRedisValue, InfoDict, RedisResult};
-use kv::testing::free_addresses;
+use kv_testing::{free_addresses};
 use kv_test_support::wait::{until, until_ok, until_true};
 
 use crate::cluster::following::READER;

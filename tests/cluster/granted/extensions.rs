@@ -1,13 +1,13 @@
 //! The limits of a `ClientRequest`. `table` covers its permissions.
 
 use bytes::Bytes;
-use kv::core::key::Key;
-use kv::core::request::Failure;
-use kv::core::version::Object;
-use kv::testing::Cluster;
-use kv::wire::dial::dial;
-use kv::wire::frame::{FrameLimits, FrameReader};
-use kv::wire::tls::Transport;
+use kv_core::key::{Key};
+use kv_core::request::{Failure};
+use kv_core::version::{Object};
+use kv_testing::{Cluster};
+use kv_wire::dial::{dial};
+use kv_wire::frame::{FrameLimits, FrameReader};
+use kv_wire::tls::{Transport};
 use kv_test_support::native::{framed, hello};
 use kv_test_support::wait::SOON;
 use kv_wire::client::{ClientRequest, ClientResponse, EncodedRequest};

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv::client::{Client, ClientError};
-use kv::coordination::api::{Error, Read};
-use kv::coordination::tree::{Content, CreateMode, Path, Refusal, Revision, SessionId, Stat};
-use kv::wire::tree::{NodeStat, TreeAnswer, TreeFailure, TreeRequest};
+use kv_coordination::api::{Error, Read};
+use kv_coordination::tree::{Content, CreateMode, Path, Refusal, Revision, SessionId, Stat};
+use kv_wire::tree::{NodeStat, TreeAnswer, TreeFailure, TreeRequest};
 use kv_checkers::nookeeper::history::{Answer, Call, ClientId};
 use kv_test_support::nookeeper_recorder::Recorder;
 use rand::rngs::StdRng;

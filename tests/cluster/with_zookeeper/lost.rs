@@ -11,7 +11,7 @@ use super::on;
 async fn a_start_says_which_servers_it_waits_for() {
     // One address accepts connections but never responds; the other refuses them.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let refusing = kv::testing::free_addresses(1).unwrap().remove(0);
+    let refusing = kv_testing::free_addresses(1).unwrap().remove(0);
     let servers = format!("{},{refusing}", silent.local_addr().unwrap());
     let mut cluster = Cluster::prepare(on(&servers, "/lost"));
     cluster.run(1);

@@ -2,6 +2,8 @@
 
 #![no_main]
 
+#[path = "../catalog.rs"]
+mod catalog;
 #[path = "../memory.rs"]
 mod memory;
 #[path = "../target.rs"]

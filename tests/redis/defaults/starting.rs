@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Stdio;
 
-use kv::testing::free_addresses;
+use kv_testing::{free_addresses};
 use kv_test_support::cli::Cli;
 use kv_test_support::libraries::{SCRIPTS, command, libraries};
 use kv_test_support::process::Cluster;

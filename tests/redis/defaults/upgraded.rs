@@ -2,8 +2,8 @@
 
 use std::cell::Cell;
 
-use kv::core::id::NodeId;
-use kv::wire::report::{Inspect, Inspection};
+use kv_core::id::{NodeId};
+use kv_wire::report::{Inspect, Inspection};
 use kv_test_support::cli::{cli, cli_json};
 use kv_test_support::files;
 use kv_test_support::nodes::Nodes;

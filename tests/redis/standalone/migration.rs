@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kv::testing::free_addresses;
+use kv_testing::{free_addresses};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::programs::Release;
 use kv_test_support::resp::Redis;

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use kv::testing::free_addresses;
+use kv_testing::{free_addresses};
 use kv_test_support::programs::{Process, Release, built};
 use kv_test_support::redis_server;
 use kv_test_support::resp::{Redis, Reply};

@@ -1,6 +1,6 @@
 //! The workload's keys, and the commands that clients send to each.
 
-use kv::core::collection::Kind::{self, Hash, List, Set, SortedSet};
+use kv_core::collection::ContentsKind::{self as Kind, Hash, List, Set, SortedSet};
 
 use self::Step::{Add, Delete, Expire, Move, Pop, Read, Remove};
 

@@ -15,9 +15,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv::core::collection::Kind;
-use kv::core::id::NodeId;
-use kv::core::key::Key;
+use kv_core::collection::{ContentsKind as Kind};
+use kv_core::id::{NodeId};
+use kv_core::key::{Key};
 use kv_checkers::history::collections::{Command, Element, Event, Outcome};
 use kv_checkers::history::{ClientId, What};
 use rand::rngs::StdRng;

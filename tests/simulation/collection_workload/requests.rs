@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kv::core::collection::Kind::{self, Hash, List, Set, SortedSet};
-use kv::core::key::Key;
+use kv_core::collection::ContentsKind::{self as Kind, Hash, List, Set, SortedSet};
+use kv_core::key::{Key};
 use kv_checkers::history::collections::{Command, Element, Outcome};
 use kv_checkers::linearizability;
 use kv_test_support::resp::Reply;

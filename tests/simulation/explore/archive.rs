@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv::client::Client;
-use kv::storage::memory::MemoryDisk;
+use kv::client::{Client};
+use kv_storage::memory::{MemoryDisk};
 use kv_archive::archiver::{Archiver, Settings};
 use kv_archive::era::Era;
 use kv_archive::format::{Directory, Segment};

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kv::core::id::StoreId;
-use kv::core::key::Key;
-use kv::storage::{Ranges, Space};
+use kv_core::id::{StoreId};
+use kv_core::key::{Key};
+use kv_storage::{Ranges, Space};
 use kv_checkers::history::durability::Event;
 use kv_checkers::history::{What, WriteId};
 use kv_coordination::registry::recall_membership;

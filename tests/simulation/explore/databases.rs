@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join, try_join_all};
-use kv::client::Client;
-use kv::core::id::NodeId;
+use kv::client::{Client};
+use kv_core::id::{NodeId};
 use kv_core::bucket::{BucketSettings, MemoryPolicy};
 use kv_test_support::resp::{Redis, leaves};
 use kv_wire::client::ClientRequest;

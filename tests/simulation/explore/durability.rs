@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use kv::client::{Client, Context, QuorumSize};
-use kv::core::id::NodeId;
-use kv::core::key::Key;
+use kv_core::id::{NodeId};
+use kv_core::key::{Key};
 use kv_checkers::history::durability::Event;
 use kv_checkers::history::{What, WriteId};
 use kv_core::bucket::BucketKind;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kv::config::SyncPolicy;
+use kv_config::{SyncPolicy};
 use kv_checkers::history::Fault;
 use kv_core::bucket::{BucketSettings, CollectionMode, Conflict, QuorumSize};
 use kv_test_support::numbers::number;

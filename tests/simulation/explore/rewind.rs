@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use kv::client::{Client, ClientError, QuorumSize};
-use kv::core::bucket::Buckets;
+use kv_core::bucket::{Buckets};
 use kv_backup::codec::Codec;
 use kv_backup::job::BackupJob;
 use kv_backup::memory::MemoryStore;

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::storage::memory::MemoryDisk;
+use kv::client::{Client};
+use kv_core::id::{NodeId};
+use kv_storage::memory::{MemoryDisk};
 use kv_archive::era::Era;
 use kv_archive::index::BadFiles;
 use kv_archive::plan::{Plan, Planner};

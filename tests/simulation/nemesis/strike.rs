@@ -1,6 +1,6 @@
 //! Chooses the targets of each kind of fault and injects it.
 
-use kv::core::id::StoreId;
+use kv_core::id::{StoreId};
 use kv_checkers::history::{Fault, What};
 use kv_simulated_net::set_fault;
 use rand::Rng;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use kv::client::ClientError;
-use kv::core::ring::change::Action;
-use kv::wire::change::{ChangeAnswer, ChangeRequest, NodePlanReport};
+use kv::client::{ClientError};
+use kv_core::ring::change::{Action};
+use kv_wire::change::{ChangeAnswer, ChangeRequest, NodePlanReport};
 use rand::Rng;
 use rand::seq::SliceRandom;
 use tokio::time::sleep;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kv::core::key::Key;
+use kv_core::key::{Key};
 use kv_checkers::history::{ClientId, What};
 use kv_checkers::linearizability::Outcome;
 use kv_checkers::redis_model::Operation;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kv::core::key::Key;
+use kv_core::key::{Key};
 use kv_checkers::history::Fault;
 use rand::SeedableRng;
 use rand::rngs::StdRng;

@@ -1,7 +1,7 @@
 //! Compares the ways to get all keys of a sharded bucket with what reads find.
 
 use kv::client::{Client, ClientError};
-use kv::core::id::NodeId;
+use kv_core::id::{NodeId};
 use kv_checkers::history::What;
 use kv_checkers::history::transactions::{Event, Form, Value};
 

@@ -16,8 +16,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv::client::Client;
-use kv::core::id::NodeId;
+use kv::client::{Client};
+use kv_core::id::{NodeId};
 use kv_checkers::history::transactions::{Event, Form, Operation, Outcome, Value};
 use kv_checkers::history::{ClientId, What};
 use rand::rngs::StdRng;

@@ -3,10 +3,10 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use kv::coordination::api::{Error, Session};
-use kv::coordination::tree::{Path, SessionId};
-use kv::coordination::zookeeper::ZooKeeper;
-use kv::testing::free_addresses;
+use kv_coordination::api::{Error, Session};
+use kv_coordination::tree::{Path, SessionId};
+use kv_coordination::zookeeper::{ZooKeeper};
+use kv_testing::{free_addresses};
 
 use super::Server;
 use crate::wait::{SOON, patient, until_ok};

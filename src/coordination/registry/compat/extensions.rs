@@ -83,7 +83,6 @@ impl Extensions {
 }
 
 impl RingRecord {
-    #[doc(hidden)]
     pub fn extensions(&self) -> Extensions {
         self.checked_field(POLICIES)
     }

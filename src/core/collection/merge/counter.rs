@@ -35,7 +35,6 @@ impl Counter {
     }
 
     /// A counter without entries, if the sibling is a plain string.
-    #[doc(hidden)]
     pub fn of_string(sibling: &Sibling) -> Option<Counter> {
         let Payload::Value(value) = &sibling.payload else { return None };
         let ttl = TtlRegister::new(&Header::default(), DataType::Counter, Some(TtlWrite::of_string(sibling)?));
@@ -51,7 +50,6 @@ impl Counter {
         Counter { created: time, entries: vec![], assignment: value.map(|value| (value, time)), ttl }
     }
 
-    #[doc(hidden)]
     pub fn ttl_register(&mut self) -> &mut TtlRegister {
         &mut self.ttl
     }
@@ -69,7 +67,6 @@ impl Counter {
     }
 
     /// Makes a plain integer a counter. Storing it as a string again would discard older concurrent increments.
-    #[doc(hidden)]
     pub fn on_ttl_change(&mut self, writer: Writer) {
         if writer.creates && self.assignment.as_ref().is_some_and(|(value, _)| entry::integer(value).is_some()) {
             self.adopt_assignment(writer.stamp);

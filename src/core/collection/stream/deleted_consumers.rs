@@ -35,7 +35,6 @@ impl Collection {
     }
 
     /// Like [`Collection::remove_consumer`], but may leave pending entries as garbage.
-    #[doc(hidden)]
     pub fn discard_consumer(&mut self, group: &Group, consumer: &Consumer, now_ms: u64) -> PageResult<usize> {
         if !self.source().is_some_and(PageSource::supports_deleted_consumers) {
             return self.remove_consumer(group, consumer);

@@ -97,7 +97,6 @@ impl TrackedMessage {
     }
 }
 
-#[doc(hidden)]
 impl Collection {
     pub fn idempotency_settings(&self) -> PageResult<IdempotencySettings> {
         let found = self.find(&prefix(b"s"), |item| {

@@ -35,7 +35,6 @@ pub struct Call {
 }
 
 /// The capacity and the time that admission control has granted to a request.
-#[doc(hidden)]
 pub struct Reservation {
     pub permit: Permit,
     pub arrived: Moment,
@@ -85,12 +84,10 @@ pub trait Answers: Send + Sync {
     fn answer(&self, id: u64, epoch: Epoch, result: Result<Answer, Failure>);
 
     /// Precedes the answer to a client's call that has run.
-    #[doc(hidden)]
     fn on_latency(&self, _: Kind, _: &Key, _took: Duration) {}
 
     /// A forwarded command was not executed, because its write would get the timestamp `needed`, which is above the
     /// sender's limit.
-    #[doc(hidden)]
     fn too_late(&self, id: u64, _needed: Timestamp) {
         self.answer(id, Epoch::default(), Err(overloaded("the request's timeout")));
     }

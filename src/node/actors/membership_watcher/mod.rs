@@ -51,7 +51,6 @@ pub trait LastKnown: Send + Sync {
     fn save(&self, membership: Membership, users: Arc<Users>) -> oneshot::Receiver<()>;
 
     /// The membership that was saved last. Called once, before any `save`.
-    #[doc(hidden)]
     fn recall(&self) -> Option<Membership> {
         None
     }
@@ -63,29 +62,24 @@ pub trait Listener: Send + Sync {
     fn seen(&self, view: &Arc<View>);
 
     /// Called instead of `seen`.
-    #[doc(hidden)]
     fn seen_with_overrides(&self, view: &Arc<View>, _limits: RateLimits, _cordons: Cordons) {
         self.seen(view);
     }
 
     /// Called after new users are published. Resolves once they also apply to the requests in progress.
-    #[doc(hidden)]
     fn users_changed(&self) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
 
     /// Called before a ring is published. Returns false if it contradicts the last known one.
-    #[doc(hidden)]
     fn accept_ring(&self, _ring: &Membership) -> bool {
         true
     }
 
     /// A ring was not accepted. The watcher has reported that and stopped, and the node must restart.
-    #[doc(hidden)]
     fn diverged(&self) {}
 
     /// Called before `refused` with the view in which this store has left the ring.
-    #[doc(hidden)]
     fn left(&self, _view: &View) {}
 
     /// The registry rejected this store. The watcher has stopped, and the node must stop too.

@@ -70,7 +70,6 @@ pub enum OwnQuestion {
         until: Option<Timestamp>,
     },
     /// Reads the newest object, durable or not, to compute a write from. The reply is [`OwnAnswer::Opened`].
-    #[doc(hidden)]
     Open { id: u64, key: Key },
     /// Reads up to `limit` hints for a target, in key order. The reply is [`OwnAnswer::Hints`].
     ScanHints { id: u64, target: StoreId, after: Option<Bytes>, limit: usize },
@@ -114,7 +113,6 @@ pub enum OwnAnswer {
         met: bool,
     },
     /// The encoded object, and the dot that a write on top of exactly this version can have.
-    #[doc(hidden)]
     Opened { id: u64, object: Option<Bytes>, dot: Dot },
     /// The write exceeds a limit and was not stored.
     Refused { id: u64, failure: Failure },

@@ -89,14 +89,12 @@ impl Gateway {
     }
 
     /// `None` while the coordination service is unavailable.
-    #[doc(hidden)]
     pub async fn backup_age(&self) -> Option<BackupAge> {
         let session = self.session().ok()?;
         timeout(BACKUP_AGE_TIMEOUT, BackupAge::read(&**session, self.wall_ms())).await.ok()?.ok()?
     }
 
     /// `None` while the coordination service is unavailable.
-    #[doc(hidden)]
     pub async fn backup_places(&self) -> Option<BackupPlaces> {
         let session = self.session().ok()?;
         timeout(BACKUP_AGE_TIMEOUT, BackupPlaces::read(&**session)).await.ok()?.ok()

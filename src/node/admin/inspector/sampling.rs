@@ -77,7 +77,6 @@ impl InspectorParts {
 
 impl NodeHandle {
     /// `None` if the node is stopping.
-    #[doc(hidden)]
     #[boxed]
     pub async fn own_sample(&self) -> Option<Sample> {
         self.inner.inspector.send(TakeSample).await.ok()
@@ -92,7 +91,6 @@ impl NodeHandle {
     }
 
     /// The samples of the peers that answer.
-    #[doc(hidden)]
     #[boxed]
     pub async fn peer_samples(&self) -> Vec<Sample> {
         let mut answers = self.ask_peers(0, None, PEER_TIMEOUT, |id| ToReplica::Sample { id });
@@ -106,7 +104,6 @@ impl NodeHandle {
     }
 
     /// With all buckets, whatever the caller's permissions. `None` if the node is stopping.
-    #[doc(hidden)]
     #[boxed]
     pub async fn ring_report(&self) -> Option<RingReport> {
         match self.inner.inspector.send(Show(Inspect::Ring)).await {
@@ -115,7 +112,6 @@ impl NodeHandle {
         }
     }
 
-    #[doc(hidden)]
     #[boxed]
     pub async fn group_faults(&self) -> BTreeSet<GroupFault> {
         match self.redis.groups.get() {
@@ -130,7 +126,6 @@ impl NodeHandle {
     }
 
     /// The counters of this node and of the peers that answer. The caller must have checked the `watch` permission.
-    #[doc(hidden)]
     #[boxed]
     pub async fn cluster_stats(&self) -> Vec<StatsReport> {
         let responses = self.request_peers(0, None, PeerRequest::Stats, PEER_TIMEOUT).await;

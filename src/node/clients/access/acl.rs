@@ -34,27 +34,23 @@ impl UsersCache {
 
 impl Guard {
     /// The users that this node enforces.
-    #[doc(hidden)]
     pub fn current_users(&self) -> Arc<Users> {
         self.users.load_full()
     }
 
     /// Whether the default user needs no password.
-    #[doc(hidden)]
     #[inline]
     pub fn is_default_open(&self, users: &Users) -> bool {
         self.check_default_login(users, None).is_ok()
     }
 
     /// Whether an anonymous client of any port has every permission.
-    #[doc(hidden)]
     pub fn is_open(&self) -> bool {
         let users = self.users.load();
         !self.is_locked && self.is_default_open(&users) && users.default_user().permissions.allows_everything()
     }
 
     /// Whether the default user is on, and this is one of its passwords.
-    #[doc(hidden)]
     pub fn accepts_default_password(&self, secret: &Secret) -> bool {
         let users = self.users.load();
         let user = users.default_user();
@@ -72,14 +68,12 @@ impl Guard {
         }
     }
 
-    #[doc(hidden)]
     pub fn users_cache(&self) -> UsersCache {
         UsersCache(Cache::new(self.users.clone()))
     }
 
     /// For a command that blocks after its authorization. The node does not confirm the next change of the users until
     /// the command drops the receiver, which it does once it has been authorized again or has ended.
-    #[doc(hidden)]
     pub fn watch_next_change(&self) -> watch::Receiver<()> {
         lock(&self.blocked).subscribe()
     }
@@ -95,7 +89,6 @@ impl Guard {
 impl NodeHandle {
     /// Stores the result of `change`, which may be called again if another change comes first. Returns the users once
     /// this node enforces them. The caller must have checked the permission.
-    #[doc(hidden)]
     pub async fn change_acl_users(
         &self,
         change: &(dyn Fn(&mut Users) -> Result<(), String> + Sync),
@@ -124,7 +117,6 @@ impl NodeHandle {
     }
 
     /// Waits for all nodes to enforce this version of the users. Returns those that have not confirmed it.
-    #[doc(hidden)]
     pub async fn await_users(&self, version: u64, until: Moment) -> Result<Vec<(NodeId, String)>, TreeFailure> {
         self.gateway.missing(version, true, until).await
     }

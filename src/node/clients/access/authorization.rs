@@ -15,7 +15,6 @@ static ONLY_WATCH: LazyLock<Grants> =
 
 impl Caller {
     /// Fails if the caller has not authenticated, or its login has been revoked.
-    #[doc(hidden)]
     #[inline]
     pub fn privileges<'a>(&'a self, users: &'a Users) -> Result<Privileges<'a>, Denied> {
         match self.identity() {
@@ -98,7 +97,6 @@ impl Caller {
     }
 
     /// The error for a missing permission.
-    #[doc(hidden)]
     #[cold]
     pub fn lacking(&self, need: Need) -> Denied {
         let has_secret = matches!(self.identity(), Identity::User { secret: Some(_), .. });
@@ -107,13 +105,11 @@ impl Caller {
         Denied::NotGranted { user: self.user_name().into(), need: format!("{need}{note}") }
     }
 
-    #[doc(hidden)]
     pub fn database_zero(&self) -> DatabaseZero {
         self.guard().database_zero.borrow().unwrap_or_default()
     }
 
     /// What the leader of this bucket must check. `None` if nothing.
-    #[doc(hidden)]
     #[inline]
     pub fn grants_in(&self, bucket: &[u8]) -> Option<Grants> {
         match self.privileges(&self.guard().users.load()) {

@@ -95,7 +95,6 @@ impl Caller {
         Caller::with_policy(guard, door, from, stream, PortPolicy::default())
     }
 
-    #[doc(hidden)]
     pub fn with_policy(
         guard: &Arc<Guard>,
         door: &'static str,
@@ -119,7 +118,6 @@ impl Caller {
     }
 
     /// The same caller, for the requests of a Redis command that has been authorized as a whole.
-    #[doc(hidden)]
     pub fn for_authorized_command(&self) -> Caller {
         Caller(Arc::new(Inner {
             connection: self.0.connection.clone(),
@@ -131,7 +129,6 @@ impl Caller {
     }
 
     /// Stands for a client of the same port that will become the default user with its first command.
-    #[doc(hidden)]
     pub fn as_anonymous(&self) -> Caller {
         Caller::on(self.0.connection.clone(), Identity::ANONYMOUS, None)
     }
@@ -149,7 +146,6 @@ impl Caller {
         self.0.connection.guard.is_locked && !self.0.connection.policy.allows_plaintext
     }
 
-    #[doc(hidden)]
     pub fn requires_user(&self) -> bool {
         self.0.connection.guard.is_locked && !self.0.connection.policy.allows_anonymous
     }
@@ -268,7 +264,6 @@ impl Caller {
     }
 
     /// Records a denial in the audit log.
-    #[doc(hidden)]
     #[cold]
     pub fn record_denial(&self, reason: &str) {
         self.record(Event::Denied, self.name(), format_args!("{}", without_key(reason).replace(char::is_control, " ")));
@@ -309,7 +304,6 @@ impl Caller {
     }
 
     /// An anonymous client is the default user.
-    #[doc(hidden)]
     pub fn user_name(&self) -> &str {
         self.name().unwrap_or(DEFAULT_USER)
     }
@@ -328,7 +322,6 @@ impl Caller {
         self.0.connection.holder.as_ref()
     }
 
-    #[doc(hidden)]
     #[inline]
     pub fn activity(&self) -> &Activity {
         &self.0.connection.activity

@@ -61,7 +61,6 @@ impl Policy {
 }
 
 impl NodeHandle {
-    #[doc(hidden)]
     pub async fn reshard_reports(&self) -> Vec<ReshardReport> {
         match self.redis.groups.get() {
             Ok(groups) => groups.reshard_reports().await,
@@ -70,7 +69,6 @@ impl NodeHandle {
     }
 
     /// The listener supplies `capabilities`, because the node does not know the Redis commands.
-    #[doc(hidden)]
     pub fn serve_request<'a>(
         &'a self,
         caller: &'a Caller,

@@ -27,7 +27,6 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-#[doc(hidden)]
 pub use acl::UsersCache;
 pub use caller::{Caller, PortPolicy, REDIS_LISTENER};
 use kv_config::NodeConfig;

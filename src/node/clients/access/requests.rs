@@ -55,7 +55,6 @@ impl NodeHandle {
     }
 
     /// Whether [`NodeHandle::verify_password`] has to wait.
-    #[doc(hidden)]
     pub fn needs_verification(&self, caller: &Caller, login: &Login) -> bool {
         let may_log_in = caller.is_encrypted() || !caller.requires_tls();
         may_log_in && matches!(self.guard.passwords.look_up(login), Lookup::Unverified(..))
@@ -97,7 +96,6 @@ impl NodeHandle {
     }
 
     /// The checks of [`NodeHandle::admit`]. `only` is for an edit whose program is known to need only that permission.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn reserve(&self, caller: &Caller, only: Option<Right>, request: &Request) -> Result<Reservation, Failure> {
         if let Some(right) = only {
@@ -246,14 +244,12 @@ impl NodeHandle {
     }
 
     /// The status and traffic of every node that answers.
-    #[doc(hidden)]
     pub async fn samples(&self, caller: &Caller) -> Result<Vec<Sample>, Denied> {
         caller.may(WATCH)?;
         Ok(self.collect_samples().await)
     }
 
     /// The workload of every node that answers, without the keys that the caller may not read.
-    #[doc(hidden)]
     #[boxed]
     pub async fn workload(&self, caller: &Caller) -> Result<WorkloadReports, Denied> {
         caller.may(WATCH)?;
@@ -268,25 +264,21 @@ impl NodeHandle {
     }
 
     /// The nodes that this one cannot reach; `None` if the caller may not see that.
-    #[doc(hidden)]
     pub async fn unreachable_nodes(&self, caller: &Caller) -> Option<BTreeSet<NodeId>> {
         if caller.could(Need::Progress) { Some(self.peers_without_link().await) } else { None }
     }
 
     /// The state of every transactional bucket. The caller must have checked the `watch` permission.
-    #[doc(hidden)]
     pub async fn group_reports(&self) -> Vec<GroupReport> {
         GroupReport::totals(&self.shard_reports().await)
     }
 
     /// Empty unless the bucket is transactional.
-    #[doc(hidden)]
     pub fn shard_routes(&self, bucket: &[u8]) -> Vec<ShardRoute> {
         self.redis.groups.get().map_or(vec![], |groups| groups.routes(bucket))
     }
 
     /// Like [`NodeHandle::group_reports`], for each shard.
-    #[doc(hidden)]
     pub async fn shard_reports(&self) -> Vec<ShardReport> {
         match self.redis.groups.get() {
             Ok(groups) => groups.reports().await,

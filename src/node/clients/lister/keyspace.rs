@@ -40,7 +40,6 @@ struct CountKeyspace {
 
 impl NodeHandle {
     /// The caller must have checked the `watch` permission.
-    #[doc(hidden)]
     #[boxed]
     pub async fn keyspace(&self, age_max: Duration) -> Keyspace {
         let mut keyspace = self.inner.lister.send(CountKeyspace { age_max }).await.ok()??;

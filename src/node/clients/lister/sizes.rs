@@ -50,14 +50,12 @@ pub(crate) struct KnownSizes {
 
 impl NodeHandle {
     /// Whether an ordinary bucket has exceeded `max_bytes`. For a transactional one, its leader decides.
-    #[doc(hidden)]
     #[inline]
     pub fn is_full(&self, bucket: &[u8]) -> bool {
         self.inner.sizes.is_any_full.load(Ordering::Relaxed) && self.is_still_full(bucket)
     }
 
     /// The size that a bucket's `max_bytes` applies to. Zero if it is unknown.
-    #[doc(hidden)]
     pub async fn limited_bytes(&self, bucket: &[u8]) -> u64 {
         if self.ring.load().buckets.is_transactional(bucket) {
             let reports = self.group_reports().await;
@@ -68,7 +66,6 @@ impl NodeHandle {
     }
 
     /// The size of each bucket relative to its `max_bytes`, unless it can make room by evicting keys.
-    #[doc(hidden)]
     pub fn fill_ratios(&self, groups: &[GroupReport]) -> BTreeMap<Bytes, f64> {
         let view = self.ring.load();
         let can_evict = |group: &GroupReport| {

@@ -49,7 +49,6 @@ impl Reception {
     }
 
     /// Answers a join request with a final refusal.
-    #[doc(hidden)]
     pub async fn refuse_join(stream: Stream, reason: String) -> io::Result<()> {
         Self::answer(stream, |_| async { Joined::Refused { reason } }).await
     }

@@ -147,7 +147,6 @@ impl Bootstrap {
 
     /// Gives `guard` the users of the last run. Call it before the ports open: until then, a node whose password is not
     /// in its configuration would count as open.
-    #[doc(hidden)]
     pub fn recall_users(&self, guard: &Guard) {
         let saved = lock(&self.home).load_ring();
         if let Some((_, users)) = saved.and_then(|content| registry::decode_membership(&content).ok()) {

@@ -75,7 +75,6 @@ impl Reception {
     }
 
     /// This node's identity for a caller. Only one that knows the cluster's ID gets all of it.
-    #[doc(hidden)]
     pub fn me_for(&self, caller: &Keeper) -> Keeper {
         let me = self.me();
         if me.cluster == caller.cluster { me } else { Keeper { cluster: me.cluster.map(ClusterId::public_part), ..me } }

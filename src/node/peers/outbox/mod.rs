@@ -41,7 +41,6 @@ pub trait Weigh {
     fn waited(&mut self, _waited: Duration) {}
 
     /// Appends what serde would, if there is a faster way to do so. Returns whether it did.
-    #[doc(hidden)]
     fn write_directly(&self, _out: &mut BytesMut) -> bool {
         false
     }
@@ -167,7 +166,6 @@ impl<M: Weigh> Outbox<M> {
         self.len() == 0
     }
 
-    #[doc(hidden)]
     pub fn bytes(&self) -> usize {
         self.lock().queue.bytes()
     }

@@ -73,7 +73,6 @@ pub struct AgendaInputs<'a> {
     pub found: &'a BTreeSet<Partition>,
 }
 
-#[doc(hidden)]
 pub use AgendaInputs as Known;
 
 impl Agenda {

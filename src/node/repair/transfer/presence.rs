@@ -101,18 +101,15 @@ impl Presence {
         self.accepted_stores.contains(&store)
     }
 
-    #[doc(hidden)]
     pub fn is_group_loss_accepted(&self, id: u64) -> bool {
         self.accepted_groups.contains(&id)
     }
 
-    #[doc(hidden)]
     pub fn resharding_obstacle(&self) -> Option<&'static str> {
         self.resharding_obstacle
     }
 
     /// Whether the registry records that a transactional bucket's group was closed while empty.
-    #[doc(hidden)]
     pub fn is_group_closed(&self, id: u64) -> bool {
         self.closed_groups.contains(&id)
     }

@@ -1,6 +1,6 @@
 //! The users that must not learn the secrets. Those that can log in may read and write the keys `own:*`.
 
-use kv::core::access::{Right, UserChange};
+use kv_core::access::{Right, UserChange};
 use kv_test_support::nodes::Nodes;
 
 use super::super::{grants, login};

@@ -5,9 +5,9 @@ use std::fmt::Display;
 use std::pin::pin;
 use std::time::Duration;
 
-use kv::client::ClientError;
-use kv::core::id::NodeId;
-use kv::wire::tree::TreeRequest;
+use kv::client::{ClientError};
+use kv_core::id::{NodeId};
+use kv_wire::tree::{TreeRequest};
 use kv_test_support::resp::{Redis, Reply, leaves};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv::core::id::NodeId;
+use kv_core::id::{NodeId};
 use kv_checkers::history::What;
 use kv_simulated_net::{clear_faults, set_fault};
 use rand::Rng;

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, join_all};
-use kv::client::Client;
-use kv::core::id::NodeId;
-use kv::core::key::Key;
-use kv::wire::tree::TreeRequest;
+use kv::client::{Client};
+use kv_core::id::{NodeId};
+use kv_core::key::{Key};
+use kv_wire::tree::{TreeRequest};
 use kv_checkers::history::What;
 use kv_core::shard::hash_slot;
 use kv_wire::client::{ClientRequest, ClientResponse};

@@ -1,7 +1,7 @@
 //! The recovery steps that an operator performs on the machines.
 
-use kv::core::id::NodeId;
-use kv::storage::home::Home;
+use kv_core::id::{NodeId};
+use kv_storage::home::{Home};
 use kv_checkers::history::{Fault, What};
 use kv_coordination::nookeeper::store::{recover, survey};
 use kv_coordination::nookeeper::types::{Endpoint, RaftId};

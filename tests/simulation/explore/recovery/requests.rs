@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use kv::client::{Client, ClientError};
-use kv::coordination::registry::{CLUSTER, ClusterRecord};
-use kv::core::id::{NodeId, StoreId};
-use kv::wire::change::ChangeRequest;
-use kv::wire::report::{Inspect, Inspection};
-use kv::wire::tree::{TreeAnswer, TreeRequest};
+use kv_coordination::registry::{CLUSTER, ClusterRecord};
+use kv_core::id::{NodeId, StoreId};
+use kv_wire::change::{ChangeRequest};
+use kv_wire::report::{Inspect, Inspection};
+use kv_wire::tree::{TreeAnswer, TreeRequest};
 use kv_checkers::history::What;
 use kv_checkers::history::durability::Event;
 use kv_coordination::registry::losses::LossRecord;

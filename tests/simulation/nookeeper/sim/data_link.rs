@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use kv::config::Config;
-use kv::core::id::{ClusterId, Start};
-use kv::node::bootstrap::Reception;
-use kv::wire::frame::{self, FrameReader, GREETING};
-use kv::wire::net::{self, Listener};
+use kv_config::{Config};
+use kv_core::id::{ClusterId, Start};
+use kv_node::cluster::bootstrap::{Reception};
+use kv_wire::frame::{self, FrameReader, GREETING};
+use kv_wire::net::{self, Listener};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 

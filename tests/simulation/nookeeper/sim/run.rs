@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kv::coordination::nookeeper::runtime;
+use kv_coordination::nookeeper::{runtime};
 use kv_checkers::nookeeper::history::{History, Micros};
 use kv_checkers::nookeeper::invariants::{self, Violation};
 use kv_test_support::lock::lock;

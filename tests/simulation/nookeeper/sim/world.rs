@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kv::config::{Config, NodeEntry};
-use kv::coordination::registry::{STORES, StoreRecord};
-use kv::coordination::tree::Path;
-use kv::core::id::NodeId;
-use kv::node::bootstrap::Ending;
+use kv_config::{Config, NodeEntry};
+use kv_coordination::registry::{STORES, StoreRecord};
+use kv_coordination::tree::{Path};
+use kv_core::id::{NodeId};
+use kv_node::cluster::bootstrap::{Ending};
 use kv_test_support::lock::lock;
 use kv_test_support::nookeeper_recorder::Recorder;
 use rand::rngs::StdRng;
@@ -224,7 +224,7 @@ impl World {
 fn latest_start(machine: &Machine, copy: &DiskCopy) -> Option<u64> {
     let path: Path = format!("{STORES}/{}", copy.store).parse().expect("a path");
     let record = |content: &[u8]| serde_json::from_slice::<StoreRecord>(content).ok();
-    let read = |state: &kv::coordination::state::State| state.tree().get(&path).ok().and_then(|it| record(&it.data));
+    let read = |state: &kv_coordination::state::State| state.tree().get(&path).ok().and_then(|it| record(&it.data));
     Some(machine.replica()?.with_state(read)?.start)
 }
 

@@ -1,8 +1,8 @@
 //! Clients that wait for a watch notification and then read.
 
-use kv::coordination::api::{Error, Watch};
-use kv::coordination::tree::{Path, Refusal};
-use kv::coordination::watch::Watched;
+use kv_coordination::api::{Error, Watch};
+use kv_coordination::tree::{Path, Refusal};
+use kv_coordination::watch::{Watched};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 

@@ -1,7 +1,7 @@
 //! Clients that create, set, delete and read nodes.
 
-use kv::coordination::api::Error;
-use kv::coordination::tree::{CreateMode, Path};
+use kv_coordination::api::{Error};
+use kv_coordination::tree::{CreateMode, Path};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 

@@ -4,13 +4,13 @@
 //! target panics if its parser depends on how the input is split, fails a round trip, or accepts input that is harmful
 //! later.
 
-pub use kv_core::version::fuzz as contexts;
-pub use kv_http::fuzz as headers;
-pub use kv_json::fuzz as json_path;
-pub use kv_rdb::fuzz as rdb;
-pub use kv_redis::fuzz as resp;
-pub use kv_search::fuzz as search;
-pub use kv_wire::fuzz as frames;
+use kv_core::version::fuzz as contexts;
+use kv_http::fuzz as headers;
+use kv_json::fuzz as json_path;
+use kv_rdb::fuzz as rdb;
+use kv_redis::fuzz as resp;
+use kv_search::fuzz as search;
+use kv_wire::fuzz as frames;
 
 pub struct Target {
     pub name: &'static str,

@@ -1,5 +1,0 @@
-//! Injected bugs for mutation testing.
-
-pub use kv_core::mutants::Mutant;
-#[cfg(feature = "mutants")]
-pub use kv_core::mutants::activate;
