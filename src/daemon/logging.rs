@@ -91,6 +91,8 @@ fn validate(filter: &str) -> (String, Vec<&str>) {
         None => part.parse::<LevelFilter>().is_ok() || TARGET_PREFIXES.iter().any(|target| part.starts_with(target)),
     });
     let mut known: String = if known.is_empty() { FILTER_DEFAULT.into() } else { known.join(",") };
+    // The manual writes the crate `kv_node` as `kv::node`, like the targets `kv::audit` and `kv::containment`.
+    known = known.replace("kv::node", "kv_node");
     for target in NOISY_TARGETS {
         let library = target.split("::").next().unwrap_or(target);
         if !directives(filter).any(|part| part.starts_with(library)) {
@@ -116,9 +118,9 @@ mod tests {
             ("", default(), &[][..]),
             (" ", default(), &[]),
             ("verbose", default(), &["verbose"]),
-            ("warning, kv::node=debug", but_repeating("kv::node=debug"), &["warning"]),
+            ("warning, kv::node=debug", but_repeating("kv_node=debug"), &["warning"]),
             ("kv::node=loud,WARN", but_repeating("WARN"), &["kv::node=loud"]),
-            ("kv::node,rustls=info,off/k", but_repeating("kv::node,rustls=info,off") + "/k", &[]),
+            ("kv::node,rustls=info,off/k", but_repeating("kv_node,rustls=info,off") + "/k", &[]),
             ("error,openraft=warn", "error,openraft=warn,actix_http::h1=off".into(), &[]),
         ] {
             assert_eq!(validate(filter), (expected, unknown.to_vec()), "{filter}");

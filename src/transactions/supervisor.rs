@@ -30,7 +30,6 @@ use crate::rescue::numbers_after;
 use crate::resharding::{copier, driver};
 use crate::{election, lifecycle, quota, repair};
 
-const LOG_TARGET: &str = "kv::transactions::supervisor";
 const TICK: Duration = Duration::from_millis(100);
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
 

@@ -10,10 +10,10 @@ use std::fmt::{self, Write};
 use std::io;
 use std::time::Duration;
 
-use kv::client::{Client};
-use kv_core::id::{NodeId};
-use kv_testing::{wait_until_ready};
+use kv::client::Client;
+use kv_core::id::NodeId;
 use kv_test_support::process::{Cluster, Setup};
+use kv_testing::wait_until_ready;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

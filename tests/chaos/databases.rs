@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use kv::client::{Client};
+use kv::client::Client;
 use kv_core::database::DatabaseZero;
 use kv_test_support::files;
 use kv_test_support::process::Cluster;

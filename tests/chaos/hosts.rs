@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use kv::client::{Client, ClientError};
-use kv_wire::tree::{TreeRequest};
+use kv_wire::tree::TreeRequest;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep};

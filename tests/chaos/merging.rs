@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kv::client::{Client};
-use kv_core::bucket::{CollectionMode};
-use kv_core::id::{NodeId};
-use kv_testing::{wait_until_ready};
-use kv_wire::message::{ToClient, ToNode};
-use kv_wire::report::{Inspect, Inspection, RingReport};
+use kv::client::Client;
+use kv_core::bucket::CollectionMode;
+use kv_core::id::NodeId;
 use kv_test_support::native::{framed, greet, hello};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::resp::{Redis, Reply, leaves};
+use kv_testing::wait_until_ready;
+use kv_wire::message::{ToClient, ToNode};
+use kv_wire::report::{Inspect, Inspection, RingReport};
 use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

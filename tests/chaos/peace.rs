@@ -4,11 +4,11 @@
 
 use std::time::{Duration, Instant};
 
-use kv::client::{Client};
+use kv::client::Client;
 use kv_core::id::{NodeId, StoreId};
-use kv_core::key::{Key};
-use kv_wire::report::{Inspect, Inspection, StatusReport};
+use kv_core::key::Key;
 use kv_test_support::inspection::healthy_ring;
+use kv_wire::report::{Inspect, Inspection, StatusReport};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

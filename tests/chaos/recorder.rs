@@ -8,8 +8,8 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use kv::client::{ClientError, Failure};
-use kv_core::key::{Key};
 use kv_checkers::history::{Call, ClientId, History, Micros, OperationId, Outcome, Quorums, What, WriteId};
+use kv_core::key::Key;
 
 /// Request statistics.
 #[derive(Clone, Default, Debug)]
@@ -156,9 +156,9 @@ fn kind(error: &ClientError, is_sloppy: bool) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::id::{StoreId};
     use kv_checkers::history::Covering;
     use kv_checkers::invariants;
+    use kv_core::id::StoreId;
 
     use super::*;
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv::client::{Client, ClientError};
-use kv_core::id::{NodeId};
-use kv_core::key::{Key};
-use kv_testing::{wait_until_ready};
 use kv_checkers::history::{Call, ClientId, Quorums, What, WriteId};
 use kv_checkers::invariants;
+use kv_core::id::NodeId;
+use kv_core::key::Key;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::small_disk::SmallDisk;
+use kv_testing::wait_until_ready;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kv::client::{BlindWrite, ClientError, Failure, Get, Put, QuorumSize};
-use kv_core::key::{Key};
-use kv_core::request::{Operation};
+use kv_core::key::Key;
+use kv_core::request::Operation;
 use kv_test_support::wait::until_true;
 
 use crate::client::fake_node::{FakeCluster, Reaction};

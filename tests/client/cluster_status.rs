@@ -3,7 +3,10 @@
 use kv_core::id::{Epoch, NodeId, StoreId};
 use kv_core::ring::change::{Action, Direction, Hold, Origin, Standing};
 use kv_wire::change::{ChangeReport, DownReport, Phases};
-use kv_wire::report::{ClusterReport, Finding, Gap, LeaseReport, Liveness, MemberReport, NookeeperReport, ServiceReport, SessionState, StoreFate, UnderReplicated};
+use kv_wire::report::{
+    ClusterReport, Finding, Gap, LeaseReport, Liveness, MemberReport, NookeeperReport, ServiceReport, SessionState,
+    StoreFate, UnderReplicated,
+};
 use serde_json::json;
 
 use crate::client::fake_node::FakeCluster;

@@ -3,11 +3,11 @@
 use std::io::{BufRead, BufReader};
 use std::process::{ExitStatus, Stdio};
 
-use kv::client::{Client};
-use kv_coordination::local::{Local};
-use kv_wire::tree::{TreeRequest};
+use kv::client::Client;
+use kv_coordination::local::Local;
 use kv_test_support::programs::Process;
 use kv_test_support::wait::{SOON, until, until_true, within};
+use kv_wire::tree::TreeRequest;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 

@@ -5,8 +5,8 @@ use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
 use kv::client::{BlindWrite, Client, Failure, QuorumSize};
-use kv_core::compat::{Bucket};
-use kv_core::id::{NodeId};
+use kv_core::compat::Bucket;
+use kv_core::id::NodeId;
 use kv_core::request::{Kind, Operation};
 use kv_test_support::assertions::assert_contains;
 use serde_json::{Value, json};

@@ -14,8 +14,8 @@ mod routing;
 mod simulated;
 
 use kv::client::{Client, Failure};
-use kv_core::id::{NodeId};
-use kv_core::request::{Kind};
+use kv_core::id::NodeId;
+use kv_core::request::Kind;
 
 use fake_node::{FakeCluster, spread};
 

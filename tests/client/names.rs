@@ -6,8 +6,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 use std::process::{Command, Output};
 
-use kv::client::{Client};
-use kv_core::compat::{Bucket};
+use kv::client::Client;
+use kv_core::compat::Bucket;
 use serde_json::json;
 
 use crate::client::fake_node::FakeCluster;

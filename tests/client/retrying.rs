@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use kv::client::{ClientError, Failure};
-use kv_core::request::{Kind};
+use kv_core::request::Kind;
 use kv_test_support::wait::within;
 
 use crate::client::fake_node::{FakeCluster, Reaction};

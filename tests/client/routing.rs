@@ -1,11 +1,11 @@
 //! Which node is asked: the ring, its owners, and what happens when it changes.
 
 use kv::client::{Client, ClientError, Failure};
-use kv_core::compat::{Bucket};
-use kv_core::id::{NodeId};
-use kv_core::key::{Key};
-use kv_wire::report::{Inspect, Inspection};
+use kv_core::compat::Bucket;
+use kv_core::id::NodeId;
+use kv_core::key::Key;
 use kv_test_support::wait::until_true;
+use kv_wire::report::{Inspect, Inspection};
 
 use crate::client::fake_node::{CLUSTER, FakeCluster, Reaction, spread};
 use crate::client::{client, cluster_and_client, favourite};

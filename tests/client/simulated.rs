@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kv::client::{Client};
-use kv_core::id::{NodeId};
-use kv_wire::net::{Listener};
+use kv::client::Client;
+use kv_core::id::NodeId;
+use kv_wire::net::Listener;
 use tokio::time::{Instant, sleep};
 
 use crate::client::fake_node::{FakeNode, Shared};

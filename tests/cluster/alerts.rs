@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::{Command, Stdio};
 
-use kv_testing::{free_addresses};
 use kv_test_support::cli::{cli, cli_json};
 use kv_test_support::http::Http;
 use kv_test_support::load::Load;
@@ -12,6 +11,7 @@ use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::{Process, run};
 use kv_test_support::skip::skip_unless_required;
 use kv_test_support::wait::{until_listening, until_ok, until_true};
+use kv_testing::free_addresses;
 use serde_json::{Value, json};
 
 const RULES: &str = include_str!("../../config/alerts.yaml");

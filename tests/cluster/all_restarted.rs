@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use kv::client::{Client, ClientError, Failure};
-use kv_core::request::{Kind};
-use kv_wire::tree::{TreeAnswer, TreeRequest};
+use kv_core::request::Kind;
 use kv_test_support::inspection::{leader, service, status};
 use kv_test_support::load::{Load, lost};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::{until, until_true};
+use kv_wire::tree::{TreeAnswer, TreeRequest};
 
 const NODES: [u32; 3] = [1, 2, 3];
 /// Short enough for the sessions of the killed processes to expire during the test.

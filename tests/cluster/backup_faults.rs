@@ -5,10 +5,9 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 use std::process::Stdio;
 
-use kv::client::{Client};
+use kv::client::Client;
 use kv_storage::fjall::{FjallEngine, Settings};
 use kv_storage::{Batch, Engine, Ranges, Space};
-use kv_wire::report::{Inspect, Inspection};
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::process::Setup;
@@ -16,6 +15,7 @@ use kv_test_support::programs::{Release, run};
 use kv_test_support::skip::{skip, skip_part};
 use kv_test_support::wait::until_true;
 use kv_testing::relay::{Cut, Link, Party};
+use kv_wire::report::{Inspect, Inspection};
 use serde_json::Value;
 
 use crate::cluster::backup_series::{back_up, column, fill};

@@ -6,13 +6,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use kv_testing::{free_addresses};
-use kv_wire::tls::{Authority, Holder, Tls, Transport};
 use kv_test_support::http::Http;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::resp::Redis;
 use kv_test_support::skip::skip;
 use kv_test_support::wait::{patient, until_ok};
+use kv_testing::free_addresses;
+use kv_wire::tls::{Authority, Holder, Tls, Transport};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::cluster::encrypted::{ADMIN, CERTS, add, read, says, typed};

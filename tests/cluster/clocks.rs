@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kv::client::{Client};
-use kv_core::id::{NodeId};
-use kv_core::key::{Key};
+use kv::client::Client;
+use kv_core::id::NodeId;
+use kv_core::key::Key;
 use kv_node::runtime::env::{Env, Simulated};
-use kv_wire::report::{Inspect, Inspection};
 use kv_test_support::in_process::Unobserved;
 use kv_test_support::inspection::cluster;
 use kv_test_support::wait::{until, until_ok};
+use kv_wire::report::{Inspect, Inspection};
 
 use crate::cluster::leases::{Nodes, run};
 

@@ -1,13 +1,13 @@
 //! A node and a copy of its data directory run at the same time.
 
 use kv_core::id::{NodeId, StoreId};
-use kv_wire::report::{StoreFate};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, fates, status};
 use kv_test_support::process::Cluster;
 use kv_test_support::strict::StrictLoad;
 use kv_test_support::wait::until;
+use kv_wire::report::StoreFate;
 
 const ORIGINAL: u32 = 3;
 

@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
 
-use kv_testing::{free_addresses};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::cli::Cli;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::programs::Outcome;
 use kv_test_support::wait::until;
+use kv_testing::free_addresses;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 

@@ -5,10 +5,10 @@
 use std::time::{Duration, Instant};
 
 use kv::client::{Client, ClientError};
-use kv_coordination::local::{Local};
-use kv_testing::{free_addresses};
-use kv_wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
+use kv_coordination::local::Local;
 use kv_test_support::wait::{patient, until_true, within};
+use kv_testing::free_addresses;
+use kv_wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
 use tokio::task::JoinHandle;
 
 use crate::cluster::embedded::{Node, config};

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use kv_testing::{free_addresses};
 use kv_test_support::libraries::{SCRIPTS, command, libraries};
 use kv_test_support::process::{Cluster, Setup};
+use kv_testing::free_addresses;
 use serde_json::Value;
 
 /// The default for `KV_API_CASES`.

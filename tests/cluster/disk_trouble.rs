@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kv::client::{Client};
-use kv_core::id::{NodeId};
-use kv_storage::disk::{free_bytes};
+use kv::client::Client;
+use kv_core::id::NodeId;
+use kv_storage::disk::free_bytes;
 use kv_storage::fjall::{FjallEngine, Settings};
 use kv_storage::{Batch, Engine, Space};
-use kv_wire::report::{Inspect, Inspection};
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{counter, hints, locate, status};
 use kv_test_support::load::{Load, lost};
@@ -16,6 +15,7 @@ use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::small_disk::SmallDisk;
 use kv_test_support::wait::{until, until_ok, until_true};
 use kv_testing::process::Failing;
+use kv_wire::report::{Inspect, Inspection};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use rustix::io::Errno;

@@ -3,12 +3,12 @@
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
-use kv_daemon::server::{Server};
 use kv_config::{Config, NodeEntry};
-use kv_coordination::local::{Local};
+use kv_coordination::local::Local;
 use kv_core::id::{NodeId, StoreId};
-use kv_node::runtime::env::{Env};
-use kv_storage::home::memory::{MemoryDirectory};
+use kv_daemon::server::Server;
+use kv_node::runtime::env::Env;
+use kv_storage::home::memory::MemoryDirectory;
 use tokio::sync::oneshot;
 
 /// The configuration of node `id` in a cluster with these addresses and up to three replicas.

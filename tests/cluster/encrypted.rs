@@ -7,16 +7,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kv::client::{Builder, Client};
 use kv_core::id::{ClusterId, NodeId, Start, StoreId};
-use kv_testing::{free_addresses};
-use kv_wire::dial::{dial};
-use kv_wire::handshake::{Hello, Keeper, Role};
-use kv_wire::tls::{Authority, Holder, Tls, Transport};
 use kv_test_support::inspection::until_leased_and_linked;
 use kv_test_support::libraries::installed;
 use kv_test_support::load::{Load, lost};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::skip::skip_part;
 use kv_test_support::wait::{SOON, until_ok, until_true};
+use kv_testing::free_addresses;
+use kv_wire::dial::dial;
+use kv_wire::handshake::{Hello, Keeper, Role};
+use kv_wire::tls::{Authority, Holder, Tls, Transport};
 
 use crate::cluster::clients::run_with;
 

@@ -6,7 +6,6 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kv::client::{BlindWrite, Client};
-use kv_testing::{Cluster, free_addresses};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::http::Http;
 use kv_test_support::in_process;
@@ -16,6 +15,7 @@ use kv_test_support::programs::Process;
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::skip::skip_part;
 use kv_test_support::wait::{until_listening, until_ok, until_true};
+use kv_testing::{Cluster, free_addresses};
 use rand::RngCore;
 
 const PARTITIONS: u32 = 4;

@@ -1,11 +1,11 @@
 //! A fallback takes the writes for a primary that is down, and hands them off later.
 
-use kv_core::id::{NodeId};
-use kv_core::key::{Key};
-use kv_wire::report::{ReplicaReport};
+use kv_core::id::NodeId;
+use kv_core::key::Key;
 use kv_test_support::inspection::{hints, locate, versions};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::until_true;
+use kv_wire::report::ReplicaReport;
 
 const KEYS: usize = 100;
 

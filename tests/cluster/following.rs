@@ -4,11 +4,11 @@ use std::fs::{self, File};
 use std::process::{Command, Stdio};
 
 use ::redis::{Connection, Value};
-use kv_testing::{free_addresses};
 use kv_test_support::cli::{assert_reports, cli};
 use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::programs::{Process, run};
 use kv_test_support::wait::{until, until_ok, until_true};
+use kv_testing::free_addresses;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};

@@ -10,12 +10,12 @@ use std::process::Command;
 use std::{fs, io, thread};
 
 use ::redis::{Connection, Pipeline, Value, cmd, pipe};
-use kv_testing::{free_addresses};
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::{Process, named_by, run};
 use kv_test_support::redis_server;
 use kv_test_support::wait::until_true;
+use kv_testing::free_addresses;
 use serde_json::json;
 
 use crate::cluster::following::{Follower, until_logged};

@@ -2,14 +2,14 @@
 
 use std::time::Instant;
 
-use kv::client::{Client};
-use kv_core::id::{NodeId};
-use kv_wire::report::{HintsReport, Inspect, Inspection};
+use kv::client::Client;
+use kv_core::id::NodeId;
 use kv_test_support::inspection::{counter_sum, hints};
 use kv_test_support::moving::{are_where_they_belong, fill};
 use kv_test_support::numbers::number;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::until_true;
+use kv_wire::report::{HintsReport, Inspect, Inspection};
 
 const DOWN: u32 = 3;
 const OTHERS: [u32; 3] = [1, 2, 4];

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use kv::client::{Put};
-use kv_config::{Config};
-use kv_core::id::{NodeId};
-use kv_testing::{Cluster};
+use kv::client::Put;
+use kv_config::Config;
+use kv_core::id::NodeId;
 use kv_test_support::http::{Http, Response};
 use kv_test_support::in_process;
 use kv_test_support::resp::Redis;
+use kv_testing::Cluster;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -1,10 +1,10 @@
 //! Tests of `kv::testing::Cluster`, the in-process cluster for application tests.
 
 use kv::client::{ClientError, Failure};
-use kv_core::id::{NodeId};
-use kv_testing::{Cluster, ClusterError, free_addresses};
+use kv_core::id::NodeId;
 use kv_test_support::http::Http;
 use kv_test_support::resp::Redis;
+use kv_testing::{Cluster, ClusterError, free_addresses};
 
 #[tokio::test]
 async fn a_node_stops_and_comes_back_with_its_data() {

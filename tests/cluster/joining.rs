@@ -1,13 +1,13 @@
 //! A node joins the cluster knowing only the address of one member.
 
-use kv_core::id::{NodeId};
-use kv_wire::report::{ClusterReport, KeeperRole, Liveness, MemberReport};
+use kv_core::id::NodeId;
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, locate, nookeeper, roles, status};
 use kv_test_support::native::Native;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::ring::primaries;
 use kv_test_support::wait::{until, until_true};
+use kv_wire::report::{ClusterReport, KeeperRole, Liveness, MemberReport};
 use serde_json::json;
 
 fn member(report: &ClusterReport, id: u32) -> Option<&MemberReport> {

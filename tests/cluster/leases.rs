@@ -5,17 +5,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kv_daemon::server::{Server};
 use kv::client::{Client, ClientError, Failure};
-use kv_coordination::local::{Local};
+use kv_coordination::local::Local;
 use kv_core::id::{NodeId, StoreId};
-use kv_core::key::{Key};
-use kv_core::request::{Kind};
+use kv_core::key::Key;
+use kv_core::request::Kind;
 use kv_core::version::{Dot, Object};
+use kv_daemon::server::Server;
+use kv_node::cluster::lease::Lease;
 use kv_node::runtime::env::{Env, Observer, Simulated};
-use kv_node::cluster::lease::{Lease};
-use kv_testing::{free_addresses, wait_until_linked};
 use kv_test_support::wait::until_true;
+use kv_testing::{free_addresses, wait_until_linked};
 
 use crate::cluster::embedded;
 

@@ -1,8 +1,8 @@
 //! The cluster removes a lost node automatically, but not while another node is down. If the node returns, writes that
 //! only it has are preserved.
 
-use kv::client::{Client};
-use kv_core::ring::change::{Origin};
+use kv::client::Client;
+use kv_core::ring::change::Origin;
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::cluster;
 use kv_test_support::load::Load;

@@ -1,9 +1,9 @@
 //! A node leaves while it holds the only copy of a write, as a hint for a node that is down. The write survives when
 //! the departed node's disk is wiped.
 
-use kv::client::{Client};
-use kv_core::id::{NodeId};
-use kv_core::ring::change::{Action};
+use kv::client::Client;
+use kv_core::id::NodeId;
+use kv_core::ring::change::Action;
 use kv_test_support::inspection::hints;
 use kv_test_support::load::Load;
 use kv_test_support::moving::{are_where_they_belong, commit, ended, fill, is_known, nothing_is_lost};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv::client::{BlindWrite, Client, ClientError, Failure, Get, Put};
-use kv_core::id::{NodeId};
-use kv_core::listing::{PAGE_BYTES_MAX};
+use kv_core::id::NodeId;
+use kv_core::listing::PAGE_BYTES_MAX;
 use kv_test_support::cli::Cli;
 use kv_test_support::load::Load;
 use kv_test_support::process::{Cluster, Setup};

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use kv::client::{Client};
+use kv::client::Client;
 use kv_test_support::http::{Http, Response};
 use kv_test_support::moving::fill;
 use kv_test_support::numbers::number;

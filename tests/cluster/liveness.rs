@@ -2,9 +2,9 @@
 
 use std::sync::mpsc;
 
-use kv_coordination::local::{Local};
-use kv_testing::{free_addresses};
+use kv_coordination::local::Local;
 use kv_test_support::http::Http;
+use kv_testing::free_addresses;
 
 use crate::cluster::embedded::{Node, config};
 

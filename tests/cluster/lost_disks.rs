@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kv_core::id::{NodeId};
+use kv_core::id::NodeId;
 use kv_core::recovery::{Problem, Step};
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::files;

@@ -1,8 +1,7 @@
 //! Two separately bootstrapped clusters with the same name never merge, and a node that has lost its disk starts no
 //! second one.
 
-use kv_core::id::{ClusterId};
-use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
+use kv_core::id::ClusterId;
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, roles, status};
@@ -10,6 +9,7 @@ use kv_test_support::moving::is_known;
 use kv_test_support::native::greet;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::until;
+use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
 
 /// Two of three nodes lose their data and bootstrap a new cluster with the same name and addresses. The third node
 /// still belongs to the original cluster.

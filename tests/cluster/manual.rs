@@ -10,11 +10,11 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use kv::client::{Client};
-use kv_testing::{free_addresses};
+use kv::client::Client;
 use kv_test_support::libraries;
 use kv_test_support::skip::skip;
 use kv_test_support::wait::{until, until_true};
+use kv_testing::free_addresses;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
 

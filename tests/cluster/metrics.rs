@@ -5,14 +5,14 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use kv_node::stats::{Latency, Size};
-use kv_testing::{Cluster};
-use kv_wire::tls::{Tls};
 use kv_test_support::cli::cli;
 use kv_test_support::http::Http;
 use kv_test_support::in_process;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::skip::skip_part;
 use kv_test_support::wait::until_ok;
+use kv_testing::Cluster;
+use kv_wire::tls::Tls;
 
 use crate::cluster::granted::certificates;
 

@@ -2,21 +2,21 @@
 //! real; the test controls what the other three reply, and when.
 
 use bytes::Bytes;
-use kv::client::{Client};
-use kv_coordination::local::{Local};
+use kv::client::Client;
+use kv_coordination::local::Local;
 use kv_core::id::{Epoch, NodeId};
-use kv_core::key::{Key};
+use kv_core::key::Key;
 use kv_core::request::{Answer, Failure, Operation, Options};
 use kv_core::ring::{Motion, Slice};
 use kv_core::version::{Actor, Dot, Object, from_wall_us};
-use kv_testing::{free_addresses};
-use kv_wire::frame::{FrameLimits, FrameReader, GREETING};
-use kv_wire::handshake::{Hello, Role, VERSIONS, Welcome};
-use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_test_support::inspection::{counter, until_leased_and_linked};
 use kv_test_support::native::{Native, framed};
 use kv_test_support::ring::change;
 use kv_test_support::wait::{SOON, until, until_true, within};
+use kv_testing::free_addresses;
+use kv_wire::frame::{FrameLimits, FrameReader, GREETING};
+use kv_wire::handshake::{Hello, Role, VERSIONS, Welcome};
+use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;

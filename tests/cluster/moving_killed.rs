@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use kv::client::{Client};
-use kv_core::id::{NodeId};
-use kv_wire::report::{Inspect, Inspection, TransfersReport};
+use kv::client::Client;
+use kv_core::id::NodeId;
 use kv_test_support::inspection::leader;
 use kv_test_support::load::Load;
 use kv_test_support::moving::{
@@ -13,6 +12,7 @@ use kv_test_support::moving::{
 };
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::until;
+use kv_wire::report::{Inspect, Inspection, TransfersReport};
 
 /// Almost 300 KiB per node in two partitions. At the `SLOW` rate, a partition takes several seconds.
 const KEYS: usize = 4_000;

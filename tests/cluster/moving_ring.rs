@@ -4,14 +4,14 @@
 //! There are four nodes and two primaries per partition. A change replaces both primaries, so a write needs all four
 //! nodes while the change is in progress.
 
-use kv::client::{Client};
-use kv_config::{SyncPolicy};
+use kv::client::Client;
+use kv_config::SyncPolicy;
 use kv_core::ring::{Motion, Slice};
-use kv_testing::{Cluster};
-use kv_wire::tree::{TreeRequest};
 use kv_test_support::inspection::counter_sum;
 use kv_test_support::load::{Done, Load, lost};
 use kv_test_support::ring::change;
+use kv_testing::Cluster;
+use kv_wire::tree::TreeRequest;
 
 pub const NODES: u32 = 4;
 const TASKS: usize = 8;

@@ -1,8 +1,8 @@
 //! Runs the Python client that was written from `docs/reference/protocol.md`.
 
-use kv_config::{SyncPolicy};
-use kv_testing::{Cluster};
+use kv_config::SyncPolicy;
 use kv_test_support::libraries::libraries;
+use kv_testing::Cluster;
 
 use crate::cluster::clients::run_with;
 

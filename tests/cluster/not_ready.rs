@@ -1,11 +1,11 @@
 //! A node that has not joined its cluster yet responds on every port with what it is waiting for.
 
-use kv_wire::handshake::{Refusal, Welcome};
 use kv_test_support::http::Http;
 use kv_test_support::native::{greet, hello};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::{until_listening, until_true};
+use kv_wire::handshake::{Refusal, Welcome};
 
 #[tokio::test]
 async fn who_calls_is_told_to_try_another_and_is_served_later() {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use kv::client::{ClientError, Failure};
-use kv_core::id::{NodeId};
+use kv_core::id::NodeId;
 use kv_test_support::load::{Load, lost};
 use kv_test_support::process::Cluster;
 use kv_test_support::wait::patient;

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use kv::client::{Client};
-use kv_config::{Timing};
+use kv::client::Client;
+use kv_config::Timing;
 use kv_test_support::inspection::{counter, status, versions};
 use kv_test_support::native::Native;
 use kv_test_support::process::Cluster;

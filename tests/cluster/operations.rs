@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-use kv_core::id::{NodeId};
+use kv_core::id::NodeId;
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::load::{Load, lost};
 use kv_test_support::process::{Cluster, Setup};

@@ -1,9 +1,9 @@
 //! A node is paused for longer than its session timeout. On resuming, it must treat its lease as expired for queued
 //! requests, even before it is notified of the expiry.
 
-use kv_core::bucket::{QuorumSize};
-use kv_core::id::{NodeId};
-use kv_core::key::{Key};
+use kv_core::bucket::QuorumSize;
+use kv_core::id::NodeId;
+use kv_core::key::Key;
 use kv_core::request::{Answer, Failure, Kind, Operation, Options};
 use kv_test_support::inspection::service;
 use kv_test_support::native::Native;

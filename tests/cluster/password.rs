@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use kv::client::{Client};
+use kv::client::Client;
 use kv_core::id::{ClusterId, NodeId, Start, StoreId};
-use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::files;
 use kv_test_support::inspection::{cluster, roles};
@@ -17,6 +16,7 @@ use kv_test_support::programs::{Outcome, Release, run};
 use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::{until, until_listening, until_ok, until_true};
+use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
 use kv_wire::proof::lacks_password;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -7,11 +7,11 @@ use std::fs::{self, File};
 use std::process::Command;
 
 use ::redis::{Cmd, Connection, Value, cmd, from_redis_value};
-use kv_testing::{free_addresses};
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::{named_by, run};
 use kv_test_support::skip::skip;
+use kv_testing::free_addresses;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};

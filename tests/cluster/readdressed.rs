@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use kv_testing::{free_addresses};
 use kv_test_support::inspection::{cluster, status};
 use kv_test_support::process::Cluster;
 use kv_test_support::wait::until;
+use kv_testing::free_addresses;
 
 /// Changes addresses in the shared cluster file. All nodes must be stopped.
 fn readdress(nodes: &mut Cluster, new: BTreeMap<u32, String>) {

@@ -3,9 +3,7 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use kv_config::{SyncPolicy};
-use kv_testing::{Cluster, free_addresses};
-use kv_wire::tls::{Authority, Holder, Tls};
+use kv_config::SyncPolicy;
 use kv_test_support::cli::{cli, cli_json};
 use kv_test_support::files;
 use kv_test_support::http::Http;
@@ -14,6 +12,8 @@ use kv_test_support::moving::is_known;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::run;
 use kv_test_support::wait::{patient, until, until_true};
+use kv_testing::{Cluster, free_addresses};
+use kv_wire::tls::{Authority, Holder, Tls};
 
 const READY: &str = "/health/ready";
 const CLUSTER: &str = "/health/cluster";

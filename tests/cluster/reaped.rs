@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use kv::client::{Client};
-use kv_wire::report::{Inspect, Inspection};
+use kv::client::Client;
 use kv_test_support::cli::Cli;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::until_true;
+use kv_wire::report::{Inspect, Inspection};
 use serde_json::Value;
 
 const KEYS: usize = 200;

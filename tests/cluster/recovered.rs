@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kv::client::{Client};
-use kv_core::id::{NodeId};
-use kv_wire::report::{ClusterReport};
+use kv::client::Client;
+use kv_core::id::NodeId;
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, nookeeper, roles, versions};
 use kv_test_support::load::{Load, lost};
@@ -12,6 +11,7 @@ use kv_test_support::moving::ended;
 use kv_test_support::process::Cluster;
 use kv_test_support::strict::StrictLoad;
 use kv_test_support::wait::until;
+use kv_wire::report::ClusterReport;
 
 /// The node whose copy of the coordination state is kept.
 const KEPT: u32 = 3;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use kv::client::{Client, Put, QuorumSize};
-use kv_core::id::{NodeId};
-use kv_testing::{Cluster};
-use kv_wire::report::{AntiEntropyReport, Inspect, Inspection, RepairReport};
+use kv_core::id::NodeId;
 use kv_test_support::inspection::{hints, versions};
 use kv_test_support::wait::{until, until_true};
+use kv_testing::Cluster;
+use kv_wire::report::{AntiEntropyReport, Inspect, Inspection, RepairReport};
 use tokio::task::JoinSet;
 
 const KEYS: usize = 1000;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kv::client::{Client};
+use kv::client::Client;
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::inspection::{cluster, roles};
 use kv_test_support::moving::{are_where_they_belong, ended, fill, is_known, loads};

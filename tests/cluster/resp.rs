@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use kv::client::{BlindWrite};
-use kv_config::{SyncPolicy};
-use kv_testing::{Cluster, free_addresses};
-use kv_wire::tree::{TreeRequest};
+use kv::client::BlindWrite;
+use kv_config::SyncPolicy;
 use kv_test_support::in_process;
 use kv_test_support::inspection::counter;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::resp::{Redis, Reply, encode};
 use kv_test_support::skip::skip;
 use kv_test_support::wait::until_true;
+use kv_testing::{Cluster, free_addresses};
+use kv_wire::tree::TreeRequest;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
 use tokio::task::JoinSet;

@@ -5,12 +5,12 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kv::client::{Builder, Client, Value};
-use kv_wire::tree::{TreeRequest};
 use kv_test_support::files;
 use kv_test_support::inspection::until_leased_and_linked;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::programs::run;
 use kv_test_support::wait::{SOON, until_ok, until_true};
+use kv_wire::tree::TreeRequest;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tempfile::TempDir;

@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use kv_core::id::{NodeId};
-use kv_wire::report::{StoreFate};
+use kv_core::id::NodeId;
 use kv_test_support::inspection::{cluster, fates, roles, status, versions};
 use kv_test_support::load::{Load, lost};
 use kv_test_support::moving::ended;
 use kv_test_support::process::Cluster;
 use kv_test_support::strict::StrictLoad;
 use kv_test_support::wait::until;
+use kv_wire::report::StoreFate;
 
 #[tokio::test]
 async fn it_is_recognised_and_its_bytes_are_set_aside() {

@@ -6,11 +6,11 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::{fs, thread};
 
-use kv_testing::{free_addresses};
 use kv_test_support::http::Http;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::{Process, named_by};
 use kv_test_support::wait::{until_listening, until_true};
+use kv_testing::free_addresses;
 use tempfile::TempDir;
 
 const CREDENTIAL: &str = "kv-tests";

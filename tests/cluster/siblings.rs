@@ -1,6 +1,6 @@
 //! Two clients write the same key concurrently.
 
-use kv_core::request::{Failure};
+use kv_core::request::Failure;
 use kv_test_support::native::Native;
 use kv_test_support::process::{Cluster, Setup};
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use kv_core::id::{NodeId};
+use kv_core::id::NodeId;
 use kv_test_support::inspection::{locate, service};
 use kv_test_support::load::lost;
 use kv_test_support::numbers::number;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kv::client::{AnyValue, Client, ClientError, Contents, Failure};
-use kv_core::id::{NodeId};
-use kv_core::ring::change::{Action};
+use kv_core::id::NodeId;
+use kv_core::ring::change::Action;
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::moving::{commit, ended, fill, is_known, join, leave};
 use kv_test_support::nodes::Nodes;

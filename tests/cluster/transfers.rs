@@ -1,11 +1,11 @@
 //! Nodes transfer data on their own when the ring changes. The test publishes each ring once the nodes have finished
 //! the work of the previous one.
 
-use kv::client::{Client};
-use kv_config::{SyncPolicy};
-use kv_testing::{Cluster};
+use kv::client::Client;
+use kv_config::SyncPolicy;
 use kv_test_support::ring::change;
 use kv_test_support::wait::until;
+use kv_testing::Cluster;
 
 use crate::cluster::moving_ring::{ALL, NODES, counted, pending, retired, switched};
 

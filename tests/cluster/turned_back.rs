@@ -1,12 +1,12 @@
 //! Two operators commit concurrently, and the rebalance is rolled back halfway.
 
 use kv::client::{Client, ClientError};
-use kv_wire::change::{ChangeAnswer, ChangeRequest};
 use kv_test_support::load::Load;
 use kv_test_support::moving::{
     are_where_they_belong, change_that, ended, fill, is_known, join, loads, nothing_is_lost, plan,
 };
 use kv_test_support::process::{Cluster, Setup};
+use kv_wire::change::{ChangeAnswer, ChangeRequest};
 
 const KEYS: usize = 1_000;
 const SLOW: &str = "[transfer]\nsweep_interval_ms = 1000\nbytes_per_s_max = 131072\npage_bytes_max = 1024\n";

@@ -3,16 +3,16 @@
 use std::process::Command;
 
 use kv_core::id::{ClusterId, NodeId, Start, StoreId};
-use kv_wire::dial::{dial};
-use kv_wire::frame::{FrameReader, GREETING};
-use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
-use kv_wire::report::{Inspect};
-use kv_wire::tls::{Transport};
 use kv_test_support::inspection::status;
 use kv_test_support::native::{framed, greet, hello};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::programs::{Release, run};
 use kv_test_support::wait::{SOON, until, until_true};
+use kv_wire::dial::dial;
+use kv_wire::frame::{FrameReader, GREETING};
+use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
+use kv_wire::report::Inspect;
+use kv_wire::tls::Transport;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use kv::client::{Client};
+use kv::client::Client;
 use kv_test_support::inspection::{cluster, leader, status};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::{until, until_ok, until_true};

@@ -2,7 +2,6 @@
 
 use kv_core::id::{NodeId, StoreId};
 use kv_core::ring::change::{Action, Origin};
-use kv_wire::report::{ClusterReport};
 use kv_test_support::cli::Cli;
 use kv_test_support::inspection::{cluster, counter, fates, nookeeper, roles};
 use kv_test_support::load::lost;
@@ -10,6 +9,7 @@ use kv_test_support::moving::{are_where_they_belong, ended, fill};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::strict::StrictLoad;
 use kv_test_support::wait::{until, until_true};
+use kv_wire::report::ClusterReport;
 
 fn store(report: &ClusterReport, id: u32) -> StoreId {
     report.members.iter().find(|member| member.node == NodeId(id)).unwrap().store

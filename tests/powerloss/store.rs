@@ -6,10 +6,10 @@ use std::os::fd::FromRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use kv_core::id::{StoreId};
+use kv_core::id::StoreId;
 use kv_storage::fjall::{FjallEngine, Settings};
-use kv_storage::home::{Home};
-use kv_storage::home::disk::{DiskHome};
+use kv_storage::home::Home;
+use kv_storage::home::disk::DiskHome;
 use kv_storage::{Batch, Engine, Space};
 use redb::{ReadableDatabase, TableDefinition};
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use kv_core::id::{NodeId};
+use kv_core::id::NodeId;
 use kv_test_support::files;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::numbers::number;

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv::client::{Client};
-use kv_core::id::{NodeId};
-use kv_wire::report::{Inspect, Inspection};
+use kv::client::Client;
+use kv_core::id::NodeId;
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::process::Setup;
 use kv_test_support::resp::encode;
 use kv_test_support::wait::until_true;
 use kv_testing::relay::{Cut, Link, Party};
+use kv_wire::report::{Inspect, Inspection};
 
 async fn start() -> Nodes {
     let buckets = "[buckets.db1]\ntransactions = true\n";

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use kv::client::{Client};
+use kv::client::Client;
 use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::resp::Redis;

@@ -1,13 +1,13 @@
 //! Buckets that refuse data past `max_bytes`, and the ways to set that property.
 
-use kv::client::{ClientError};
-use kv_core::id::{NodeId};
-use kv_wire::report::{Inspect, Inspection};
+use kv::client::ClientError;
+use kv_core::id::NodeId;
 use kv_test_support::files;
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::wait::until;
+use kv_wire::report::{Inspect, Inspection};
 use serde_json::{Value, json};
 
 const JSON: &[&str] = &["Content-Type: application/json"];

@@ -3,13 +3,13 @@
 use std::cell::Cell;
 
 use futures_util::future::join_all;
-use kv_core::id::{NodeId};
-use kv_wire::report::{Inspect};
+use kv_core::id::NodeId;
 use kv_test_support::inspection::{locate, versions};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::resp::Redis;
 use kv_test_support::ring::candidate_keys;
 use kv_test_support::wait::{until, until_true};
+use kv_wire::report::Inspect;
 
 /// Rounds per case. In the commands, `#` stands for a suffix that gives each round new keys, and so other primaries.
 const ROUNDS: usize = 12;

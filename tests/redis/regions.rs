@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kv::client::{Client, Locality};
-use kv_core::id::{NodeId};
-use kv_wire::report::{Inspect, Inspection};
-use kv_wire::tree::{TreeAnswer, TreeRequest};
+use kv_core::id::NodeId;
 use kv_test_support::http::Http;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::{until, until_ok, until_true};
 use kv_testing::wan::{Conditions, Wan};
+use kv_wire::report::{Inspect, Inspection};
+use kv_wire::tree::{TreeAnswer, TreeRequest};
 use kv_wire::zones::ZoneLink;
 
 const ZONES: [&str; 3] = ["east", "west", "south"];

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::process::{Command, Stdio};
 
-use kv::client::{Client};
-use kv_core::id::{NodeId};
+use kv::client::Client;
+use kv_core::id::NodeId;
 use kv_storage::fjall::{FjallEngine, Settings};
 use kv_storage::{Batch, Engine, Ranges, Space};
-use kv_wire::report::{Inspect, Inspection};
 use kv_test_support::inspection::{cluster, counter, locate, roles, status};
 use kv_test_support::moving::{change_that, ended};
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::programs::Release;
 use kv_test_support::wait::{until, until_true};
 use kv_wire::copying::CopyProgress;
+use kv_wire::report::{Inspect, Inspection};
 
 async fn write(nodes: &Nodes, w: u32, keys: Range<u64>, value_bytes: usize) {
     let (mut redis, value) = (nodes.connect(1).await, "v".repeat(value_bytes));

@@ -5,10 +5,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kv::client::{Client};
-use kv_core::id::{NodeId};
-use kv_wire::report::{Inspect, Inspection};
-use kv_wire::tree::{TreeRequest};
+use kv::client::Client;
+use kv_core::id::NodeId;
 use kv_test_support::inspection::{locate, versions};
 use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::numbers::number;
@@ -16,6 +14,8 @@ use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::wait::{until, until_ok};
 use kv_testing::relay::Link;
+use kv_wire::report::{Inspect, Inspection};
+use kv_wire::tree::TreeRequest;
 use tokio::time::{Instant, sleep};
 
 struct RelayedNodes {

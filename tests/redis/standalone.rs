@@ -19,13 +19,13 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-use kv_testing::{free_addresses};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::libraries::{SCRIPTS, command, has, libraries};
 use kv_test_support::process::Cluster;
 use kv_test_support::programs::{Process, built};
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::{until, until_ok, until_true};
+use kv_testing::free_addresses;
 use tempfile::TempDir;
 
 use super::job_queues::Queue;

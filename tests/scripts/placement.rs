@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
-use kv_core::key::{Key};
+use kv_core::key::Key;
 use kv_core::ring::assign::{Forced, assign, explain};
 use kv_core::ring::{Member, Ring, RingError};
 

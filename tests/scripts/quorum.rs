@@ -24,16 +24,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_core::compat::{Bucket};
 use kv_core::bucket::{Conflict, QuorumSize};
-use kv_core::id::{Epoch, Partition, StoreId};
-use kv_core::quorum::{Shortfall};
-use kv_core::quorum::read::{Candidates, ReadAction, ReadMachine};
-use kv_core::quorum::size::{QuorumSizes};
+use kv_core::compat::Bucket;
 use kv_core::compat::{read_sizes, write_sizes};
+use kv_core::id::{Epoch, Partition, StoreId};
+use kv_core::quorum::Shortfall;
+use kv_core::quorum::read::{Candidates, ReadAction, ReadMachine};
+use kv_core::quorum::size::QuorumSizes;
 use kv_core::quorum::write::{WriteAction, WriteMachine};
-use kv_core::request::{Options};
-use kv_core::ring::{Route};
+use kv_core::request::Options;
+use kv_core::ring::Route;
 use kv_core::version::{Actor, Context, Dot, Object, Payload, Sibling, VersionVector};
 
 use super::{Command, Interpreter};

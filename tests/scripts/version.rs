@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 
 use kv_core::bucket::{BlindWrite, Conflict};
-use kv_core::limits::{Limits};
+use kv_core::limits::Limits;
 use kv_core::version::mint::{Doubt, Life, Time, Write};
 use kv_core::version::{Context, Merged, Object, Payload, Record, Sibling, Timestamp};
 

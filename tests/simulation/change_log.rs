@@ -1,11 +1,11 @@
 //! Damages a store's change log between starts, and compares the trees that it yields with the store's records.
 
-use kv_core::id::{StoreId};
-use kv_core::merkle::{Leaves, UNREADABLE};
-use kv_core::version::{Record};
-use kv_storage::{Batch, Engine, Space};
 use kv_checkers::history::What;
+use kv_core::id::StoreId;
+use kv_core::merkle::{Leaves, UNREADABLE};
+use kv_core::version::Record;
 use kv_node::actors::replica::Recovered;
+use kv_storage::{Batch, Engine, Space};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

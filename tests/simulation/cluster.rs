@@ -6,15 +6,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_checkers::history::{Fault, What};
 use kv_config::{Config, NodeEntry, Settings};
 use kv_coordination::registry::{STORES, StoreRecord};
-use kv_core::compat::{Bucket};
-use kv_core::bucket::{CollectionMode, Conflict};
-use kv_core::id::{NodeId, StoreId};
-use kv_node::cluster::bootstrap::{Ending};
-use kv_wire::tls::{Tls};
-use kv_checkers::history::{Fault, What};
 use kv_core::bucket::{BucketSettings, Locality};
+use kv_core::bucket::{CollectionMode, Conflict};
+use kv_core::compat::Bucket;
+use kv_core::id::{NodeId, StoreId};
+use kv_node::cluster::bootstrap::Ending;
+use kv_wire::tls::Tls;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kv_storage::memory::{MemoryDisk};
-use kv_storage::{Batch, Engine, Ranges, Space, StorageError};
 use kv_storage::ScanPage;
+use kv_storage::memory::MemoryDisk;
+use kv_storage::{Batch, Engine, Ranges, Space, StorageError};
 use kv_test_support::lock::lock;
 use rand::Rng;
 use rand::rngs::StdRng;

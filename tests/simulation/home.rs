@@ -5,14 +5,14 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kv_core::id::{StoreId};
-use kv_storage::home::memory::{DatabaseFile, MemoryDirectory, MemoryHome, Snapshot};
-use kv_storage::home::{FreeSpace, Home, Identity, Joined};
-use kv_storage::memory::{MemoryDisk};
-use kv_storage::{Engine, StorageError};
 use kv_checkers::history::What;
 use kv_coordination::nookeeper::store::{FileCopy, SimulatedFile};
+use kv_core::id::StoreId;
 use kv_storage::home::JournalCut;
+use kv_storage::home::memory::{DatabaseFile, MemoryDirectory, MemoryHome, Snapshot};
+use kv_storage::home::{FreeSpace, Home, Identity, Joined};
+use kv_storage::memory::MemoryDisk;
+use kv_storage::{Engine, StorageError};
 use kv_test_support::lock::lock;
 use rand::rngs::StdRng;
 

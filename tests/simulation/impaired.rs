@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use kv::client::{Client};
-use kv_wire::tree::{TreeRequest};
+use kv::client::Client;
+use kv_wire::tree::TreeRequest;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;

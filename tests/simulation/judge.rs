@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kv::client::{Client, ClientError};
-use kv_core::id::{NodeId};
-use kv_core::key::{Key};
-use kv_core::ring::{Ring};
-use kv_wire::report::{Inspect, Inspection, LocateReport};
 use kv_checkers::history::{Call, ClientId, Outcome, Quorums, What, WriteId};
+use kv_core::id::NodeId;
+use kv_core::key::Key;
+use kv_core::ring::Ring;
 use kv_test_support::inspection::healthy_ring;
+use kv_wire::report::{Inspect, Inspection, LocateReport};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::MERGE;

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::io::Write;
 use std::pin::Pin;
 
-use kv_core::id::{NodeId};
+use kv_core::id::NodeId;
 
 thread_local! {
     static RUNNING: Cell<Option<NodeId>> = const { Cell::new(None) };

@@ -5,7 +5,9 @@
 //! here run a few seeds, and check that runs are deterministic and that mutants are caught.
 
 #[cfg(not(tokio_unstable))]
-compile_error!("the simulation needs `--cfg tokio_unstable`: without it a panicking actor is silent and select! is random");
+compile_error!(
+    "the simulation needs `--cfg tokio_unstable`: without it a panicking actor is silent and select! is random"
+);
 
 #[path = "../../src/bin/kv-server/allocator.rs"]
 mod allocator;

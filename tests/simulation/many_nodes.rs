@@ -6,11 +6,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, join_all};
-use kv::client::{Client};
-use kv_core::id::{NodeId};
-use kv_wire::report::{Inspect, Inspection};
+use kv::client::Client;
 use kv_checkers::history::What;
+use kv_core::id::NodeId;
 use kv_test_support::numbers::number;
+use kv_wire::report::{Inspect, Inspection};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::nemesis::{Bursts, Kind};

@@ -8,11 +8,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_core::id::{NodeId};
-use kv_core::key::{Key};
 use kv_checkers::history::What;
 use kv_checkers::history::merging::{COUNTED, Change, Element, Event, HealthyZone, Id, Outcome, State};
 use kv_checkers::linearizability;
+use kv_core::id::NodeId;
+use kv_core::key::Key;
 use kv_core::mutants::Mutant;
 use kv_test_support::resp::{Redis, Reply};
 use rand::rngs::StdRng;

@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv::client::{Client, ClientError};
-use kv_core::id::{NodeId};
+use kv_checkers::history::What;
+use kv_core::id::NodeId;
 use kv_core::ring::change::{Action, Standing};
 use kv_wire::change::{ChangeAnswer, ChangeRequest, NodePlanReport, PlanReport};
-use kv_wire::tree::{TreeFailure};
-use kv_checkers::history::What;
+use kv_wire::tree::TreeFailure;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};

@@ -4,9 +4,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use kv::client::{Client};
-use kv_config::{Config};
+use kv::client::Client;
 use kv_checkers::history::{Fault, Quorums};
+use kv_config::Config;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

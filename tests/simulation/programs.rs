@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kv_core::key::{Key};
 use kv_checkers::history::{Call, ClientId, Outcome, Quorums};
+use kv_core::key::Key;
 use kv_test_support::resp::{Redis, Reply};
 use rand::Rng;
 use rand::rngs::StdRng;

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use kv_core::id::{StoreId};
-use kv_core::key::{Key};
-use kv_core::ring::{Ring};
-use kv_core::version::{Dot, Object, Payload};
-use kv_node::runtime::env::{Observer};
 use kv_checkers::history::collections::{Command, Event};
 use kv_checkers::history::{
     Call, ClientId, ClockOffset, Fault, History, Micros, OperationId, Outcome, Quorums, What, WriteId, merging,
     transactions,
 };
+use kv_core::id::StoreId;
+use kv_core::key::Key;
+use kv_core::ring::Ring;
+use kv_core::version::{Dot, Object, Payload};
+use kv_node::runtime::env::Observer;
 
 use crate::expiring;
 use crate::explore::{durability, lasting};

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv::client::{Client, ClientError};
-use kv_core::key::{Key};
-use kv_core::request::{Failure};
 use kv_checkers::history::What;
+use kv_core::key::Key;
+use kv_core::request::Failure;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::sleep;

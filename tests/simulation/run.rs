@@ -8,11 +8,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::{FutureExt, join_all};
 use kv::client::{Builder, Client};
-use kv_core::id::{NodeId};
-use kv_core::ring::{Ring};
 use kv_checkers::history::{ClientId, Fault, History};
 use kv_checkers::invariants::{self, Violation};
 use kv_core::containment;
+use kv_core::id::NodeId;
+use kv_core::ring::Ring;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

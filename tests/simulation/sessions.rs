@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_coordination::nookeeper::{Nookeeper};
-use kv_coordination::registry::{self, Live};
-use kv_coordination::state::{State};
-use kv_coordination::tree::{Path, Revision, SessionId};
-use kv_core::id::{StoreId};
 use kv_checkers::history::What;
+use kv_coordination::nookeeper::Nookeeper;
+use kv_coordination::registry::{self, Live};
+use kv_coordination::state::State;
+use kv_coordination::tree::{Path, Revision, SessionId};
+use kv_core::id::StoreId;
 
 use crate::recorder::Recorder;
 

@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use kv::client::{BlindWrite, Builder, ClientError};
-use kv_core::id::{NodeId};
-use kv_core::key::{Key};
-use kv_wire::report::{Inspect, Inspection};
 use kv_checkers::history::{Call, ClientId, Covering, History, Micros, Outcome, Quorums, What, WriteId};
+use kv_core::id::NodeId;
+use kv_core::key::Key;
 use kv_core::mutants::Mutant;
 use kv_simulated_net::limit_bandwidth;
+use kv_wire::report::{Inspect, Inspection};
 
 use crate::cluster::SimCluster;
 use crate::mutants::run_mutant;

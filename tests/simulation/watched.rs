@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kv_core::id::{StoreId};
-use kv_core::key::{Key};
-use kv_core::version::{Record};
-use kv_storage::{Batch, Engine, Ranges, Space, StorageError};
 use kv_checkers::history::What;
+use kv_core::id::StoreId;
+use kv_core::key::Key;
+use kv_core::version::Record;
+use kv_storage::{Batch, Engine, Ranges, Space, StorageError};
 
 use crate::change_log;
 use crate::collection_workload::pages;

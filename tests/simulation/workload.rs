@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv::client::{BlindWrite, Client, ClientError, Context, Locality, QuorumSize};
-use kv_core::key::{Key};
 use kv_checkers::history::{Call, ClientId, Covering, OperationId, Outcome, Quorums, WriteId};
+use kv_core::key::Key;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};

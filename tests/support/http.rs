@@ -1,6 +1,6 @@
 //! A minimal HTTP client that sends one request per connection.
 
-use kv_wire::net::{Stream};
+use kv_wire::net::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

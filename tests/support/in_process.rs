@@ -1,10 +1,10 @@
 //! A cluster in the test's own process.
 
 use kv_config::{Config, SyncPolicy};
-use kv_core::id::{StoreId};
-use kv_core::key::{Key};
+use kv_core::id::StoreId;
+use kv_core::key::Key;
 use kv_core::version::{Dot, Object};
-use kv_node::runtime::env::{Observer};
+use kv_node::runtime::env::Observer;
 use kv_testing::{Cluster, free_addresses};
 
 use crate::http::Http;

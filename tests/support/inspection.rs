@@ -2,12 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use kv::client::{Client};
+use kv::client::Client;
 use kv_core::id::{NodeId, Partition, StoreId};
-use kv_core::key::{Key};
+use kv_core::key::Key;
 use kv_core::ring::{Ring, Slice};
 use kv_wire::change::{ChangeAnswer, ChangeRequest};
-use kv_wire::report::{ClusterReport, Finding, Inspect, Inspection, LocateReport, NookeeperReport, ParticipantReport, ServiceReport, StatusReport, StoreFate};
+use kv_wire::report::{
+    ClusterReport, Finding, Inspect, Inspection, LocateReport, NookeeperReport, ParticipantReport, ServiceReport,
+    StatusReport, StoreFate,
+};
 
 use crate::wait::until_true;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use kv::client::{Client, Put};
-use kv_core::id::{NodeId};
-use kv_core::ring::change::{Action};
+use kv_core::id::NodeId;
+use kv_core::ring::change::Action;
 use kv_wire::change::{ChangeAnswer, ChangeReport, ChangeRequest, PlanReport};
-use kv_wire::report::{Liveness};
+use kv_wire::report::Liveness;
 
 use crate::inspection::{cluster, locate};
 use crate::load::{Done, lost};

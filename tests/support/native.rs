@@ -1,9 +1,9 @@
 //! A raw native protocol connection, for tests that choose the coordinator or send invalid input.
 
 use bytes::{Bytes, BytesMut};
-use kv::client::{BlindWrite};
-use kv_core::bucket::{QuorumSize};
-use kv_core::key::{Key};
+use kv::client::BlindWrite;
+use kv_core::bucket::QuorumSize;
+use kv_core::key::Key;
 use kv_core::request::{Answer, Failure, Operation, Options, Request};
 use kv_wire::frame::{self, FrameLimits, FrameReader, GREETING};
 use kv_wire::handshake::{Hello, Role, Welcome};

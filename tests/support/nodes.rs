@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use kv_core::id::{NodeId};
-use kv_core::key::{Key};
+use kv_core::id::NodeId;
+use kv_core::key::Key;
 use kv_wire::report::{Inspect, Inspection};
 
 use crate::files;

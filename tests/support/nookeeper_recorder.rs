@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_coordination::tree::{SessionId};
 use kv_checkers::nookeeper::history::{
     Answer, Call, ClientId, History, Micros, Operation, OperationId, Replica, WatchNumber,
 };
+use kv_coordination::tree::SessionId;
 
 use crate::lock::lock;
 

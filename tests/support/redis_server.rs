@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 use std::{fs, io};
 
-use kv_testing::{free_addresses};
+use kv_testing::free_addresses;
 use tempfile::TempDir;
 
 use crate::programs::{Process, named_by};

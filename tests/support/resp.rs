@@ -2,8 +2,8 @@
 
 use std::io;
 
-use kv_wire::net::{self, Stream};
 pub use kv_checkers::reply::{Reply, leaves};
+use kv_wire::net::{self, Stream};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 pub struct Redis(BufReader<Stream>);

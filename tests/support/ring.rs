@@ -1,10 +1,10 @@
 //! Publishes rings directly, in place of the rebalance driver, and looks up primaries.
 
-use kv::client::{Client};
+use kv::client::Client;
 use kv_coordination::registry::{Live, RingRecord};
 use kv_core::id::{Epoch, NodeId};
-use kv_core::key::{Key};
-use kv_core::ring::{Slice};
+use kv_core::key::Key;
+use kv_core::ring::Slice;
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 
 use crate::wait::until_true;

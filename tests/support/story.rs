@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
 
-use kv::client::{Client};
-use kv_core::id::{NodeId};
-use kv_testing::{ClusterError, free_addresses, wait_until_linked, wait_until_ready};
+use kv::client::Client;
+use kv_core::id::NodeId;
 use kv_testing::process::ProcessCluster;
+use kv_testing::{ClusterError, free_addresses, wait_until_linked, wait_until_ready};
 use rustix::process::Signal;
 
 use crate::process::{Cluster, Setup};

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_coordination::api::{Service, Session};
 use kv_coordination::conformance::{Harness, Killed};
-use kv_coordination::zookeeper::{ZooKeeper};
+use kv_coordination::zookeeper::ZooKeeper;
 use kv_test_support::zookeeper::Server;
 
 static ROOTS: AtomicU64 = AtomicU64::new(0);

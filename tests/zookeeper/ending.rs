@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_coordination::api::{Error, Service, Session, SessionState};
-use kv_coordination::tree::{CreateMode};
-use kv_coordination::watch::{Watched};
+use kv_coordination::tree::CreateMode;
+use kv_coordination::watch::Watched;
 use kv_test_support::wait::{SOON, until_ok, within};
 use kv_test_support::zookeeper::{Server, service};
 use kv_testing::relay::{Cut, Link, Relays};

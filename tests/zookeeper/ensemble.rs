@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_coordination::api::{Service, SessionState};
-use kv_coordination::tree::{CreateMode};
-use kv_coordination::watch::{Watched};
+use kv_coordination::tree::CreateMode;
+use kv_coordination::watch::Watched;
 use kv_test_support::wait::{SOON, until, until_true, within};
 use kv_test_support::zookeeper::{Server, service};
 

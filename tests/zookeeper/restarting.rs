@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_coordination::api::{Error, Service, SessionState, Watch};
 use kv_coordination::tree::{CreateMode, Path};
-use kv_coordination::watch::{Watched};
+use kv_coordination::watch::Watched;
 use kv_test_support::wait::{SOON, until, within};
 use kv_test_support::zookeeper::{Server, service, until_reconnected};
 use kv_testing::relay::{Cut, Link, Relays};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_coordination::api::{Error, Service};
 use kv_coordination::tree::{Change, CreateMode, Outcome, Path, Refusal};
-use kv_coordination::watch::{Watched};
+use kv_coordination::watch::Watched;
 use kv_test_support::wait::{SOON, within};
 use kv_test_support::zookeeper::Server;
 

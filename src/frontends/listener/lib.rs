@@ -31,8 +31,6 @@ use tokio::time::{sleep, timeout};
 
 use self::pending::{Eviction, HANDSHAKES_MAX, PendingConnection, PendingConnections};
 
-/// The target that operators' log filters use for this module.
-const LOG: &str = "kv::api::door";
 /// Backoff after a failed accept, for example when file descriptors run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -144,7 +142,7 @@ impl Frontend {
         self.spawn(move |frontend| async move {
             let listener = match attach() {
                 Ok(listener) => listener,
-                Err(error) => return log::error!(target: LOG, "cannot serve the {name} port: {error}"),
+                Err(error) => return log::error!("cannot serve the {name} port: {error}"),
             };
             loop {
                 let accepted = tokio::select! {
@@ -160,7 +158,7 @@ impl Frontend {
                         tasks::spawn(receive(frontend.clone(), Accepted { stream, from, slot, eviction }));
                     }
                     Err(error) => {
-                        log::error!(target: LOG, "cannot accept a connection on the {name} port: {error}");
+                        log::error!("cannot accept a connection on the {name} port: {error}");
                         sleep(ACCEPT_BACKOFF).await;
                     }
                 }
@@ -248,7 +246,7 @@ impl Frontend {
         self.stats.count(Counter::ConnectionErrors);
         match self.transport.has_tls() {
             true => self.guard.turned_away(name, from, error),
-            false => log::info!(target: LOG, "connection from {from} closed: {error}"),
+            false => log::info!("connection from {from} closed: {error}"),
         }
     }
 
@@ -263,7 +261,7 @@ impl Frontend {
                 let Err(bad) = checked else { continue };
                 let problem = format!("invalid {kind} certificate: {bad}");
                 if !self.certificate_problems.load().contains(&problem) {
-                    log::error!(target: LOG, "{}: {problem}", path.display());
+                    log::error!("{}: {problem}", path.display());
                 }
                 problems.push(problem);
             }

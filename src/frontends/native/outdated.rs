@@ -31,7 +31,7 @@ impl OutdatedNodes {
             *period = Period { began: now(), logged: BTreeSet::new() };
         }
         if period.logged.len() < NODES_MAX && period.logged.insert((from, node.into())) {
-            log::warn!(target: "kv::api::acceptor", "refused {node} at {from}: {reason}");
+            log::warn!("refused {node} at {from}: {reason}");
         }
     }
 }

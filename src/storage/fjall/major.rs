@@ -10,7 +10,6 @@ use std::fs;
 use ::fjall::{AbstractTree, Keyspace, LsmError, SeqNo};
 
 use super::numbered::number;
-use super::reclaim::LOG_TARGET;
 use super::tables_folder;
 
 thread_local! {
@@ -57,7 +56,7 @@ impl MajorCompaction {
             if number(&table).is_some_and(|id| id >= self.first_table && !used.contains(&id))
                 && let Err(error) = fs::remove_file(&table)
             {
-                log::warn!(target: LOG_TARGET, "cannot delete the unfinished table {}: {error}", table.display());
+                log::warn!("cannot delete the unfinished table {}: {error}", table.display());
             }
         }
     }

@@ -28,8 +28,6 @@ use super::tree_view::TreeView;
 use super::view::View;
 use super::{integrity, major, stragglers, table_size, watermark};
 
-pub(super) const LOG_TARGET: &str = "kv::storage::fjall::squeezing";
-
 /// The minimum interval between two attempts. It doubles with each failure, unless the disk is nearly full.
 const PAUSE: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff::new(PAUSE, Duration::from_secs(5120));
@@ -162,7 +160,7 @@ impl SpaceReclaimer {
         if self.is_pending || journals > 1 && usage.is_significant(reading.replaced - self.flushed.replaced) {
             self.flushed = reading;
             if let Err(error) = Tree::ALL.into_iter().try_for_each(|tree| store.writer().flush(tree)) {
-                log::warn!(target: LOG_TARGET, "cannot flush the memtables to reclaim disk space: {error}");
+                log::warn!("cannot flush the memtables to reclaim disk space: {error}");
             }
         }
     }
@@ -229,7 +227,7 @@ impl SpaceReclaimer {
             && major::compact(store.space(tree), table_bytes, store.database.visible_seqno())
                 .inspect_err(|error| {
                     integrity::on_compaction_failed(store, tree, error);
-                    log::info!(target: LOG_TARGET, "a compaction to reclaim disk space was abandoned: {error}");
+                    log::info!("a compaction to reclaim disk space was abandoned: {error}");
                 })
                 .is_ok()
     }

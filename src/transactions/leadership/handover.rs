@@ -91,12 +91,7 @@ impl Leadership {
                     successors.iter().find(|id| replica.network.peer(**id, |peer| peer.has_acknowledged(last)));
                 if let Some(successor) = successor.filter(|_| is_idle && !has_asked) {
                     let host = &self.group.host;
-                    log::info!(
-                        target: "kv::transactions::leadership",
-                        "bucket {}: handing over to node {}",
-                        host.name(),
-                        host.node_of(successor.store)
-                    );
+                    log::info!("bucket {}: handing over to node {}", host.name(), host.node_of(successor.store));
                     has_asked = true;
                     // A voter that received one more batch would reject the successor.
                     for id in members(&situation) {

@@ -20,8 +20,6 @@ use crate::message::{ReplicaStatus, Status};
 use crate::raft::promise::PROMISE_TIME;
 use crate::raft::types::ReplicaId;
 
-const LOG_TARGET: &str = "kv::transactions::lifecycle";
-
 /// The group that replaces `spec`, if a step of its recovery is due.
 pub(super) async fn recover(group: &Group, spec: &GroupSpec, has_lost_store: bool) -> Option<GroupSpec> {
     if spec.phase == Phase::Recovering {
@@ -36,7 +34,6 @@ pub(super) async fn recover(group: &Group, spec: &GroupSpec, has_lost_store: boo
         }
     }
     log::warn!(
-        target: LOG_TARGET,
         "bucket {} has permanently lost a majority of its replicas; it continues from the latest log that is left",
         group.host.name()
     );
@@ -59,7 +56,6 @@ async fn next_generation(group: &Group, spec: &GroupSpec) -> Option<GroupSpec> {
     if (needs_acceptance(&replicas) || lacks_copy(spec, &replicas)) && !is_accepted && !mutant!(GuardOnlyPartitions) {
         if lock(&group.local).blocked_since.replace(spec.since) != Some(spec.since) {
             log::error!(
-                target: LOG_TARGET,
                 "bucket {}: no member has a usable copy of all its writes; `kv-cli status` names the next step",
                 host.name()
             );

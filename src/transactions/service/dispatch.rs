@@ -31,8 +31,6 @@ use crate::pages::PageSteps;
 use crate::state::native::NativeStep;
 use crate::{backup, health, history, indexes, lifecycle, listing, usage};
 
-const LOG_TARGET: &str = "kv::transactions::service";
-
 impl Groups for Transactions {
     fn submit(&self, ordered: OrderedCall) {
         let key = ordered.call.request.operation.key();
@@ -67,7 +65,7 @@ impl Groups for Transactions {
             Ok(Envelope::Resharding { bucket, checks_disk }) => {
                 responder.send(encode(&self.node_state(&bucket, checks_disk)))
             }
-            Err(error) => log::warn!(target: LOG_TARGET, "ignoring a malformed message from store {from}: {error}"),
+            Err(error) => log::warn!("ignoring a malformed message from store {from}: {error}"),
         }
     }
 

@@ -16,7 +16,7 @@ use kv_storage::{Batch, Space};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::{LOG_TARGET, REOPEN_DELAY, Supervisor};
+use super::{REOPEN_DELAY, Supervisor};
 use crate::host::Task;
 use crate::membership::Voters;
 use crate::message::{LeaderTerm, ReplicaStatus, Status};
@@ -123,7 +123,7 @@ impl Supervisor {
             return self.create(spec, self.id(0), Some(founders.collect())).await;
         }
         let name = self.host.name();
-        log::warn!(target: LOG_TARGET, "bucket {name}: recovering from a lost majority with this node's replica");
+        log::warn!("bucket {name}: recovering from a lost majority with this node's replica");
         // This leaves the better of the two replicas, which is the one that the recovery has chosen.
         self.retire().await?;
         let retired = lock(&self.group.local).retired.clone();
@@ -260,7 +260,7 @@ impl Supervisor {
     async fn discard_current(&mut self) -> Result<(), String> {
         let Some((generation, id)) = lock(&self.group.local).stored else { return Ok(()) };
         let name = self.host.name();
-        log::info!(target: LOG_TARGET, "bucket {name}: discarding this node's replica, which is no longer a member");
+        log::info!("bucket {name}: discarding this node's replica, which is no longer a member");
         self.stop_replica().await;
         self.former.discarded.push(id.incarnation);
         self.clear_current(generation, id).await
@@ -268,7 +268,7 @@ impl Supervisor {
 
     async fn discard_retired(&mut self) -> Result<(), String> {
         let Some((_, incarnation)) = self.former.retired.take() else { return Ok(()) };
-        log::info!(target: LOG_TARGET, "bucket {}: discarding this node's former replica", self.host.name());
+        log::info!("bucket {}: discarding this node's former replica", self.host.name());
         self.former.discarded.push(incarnation);
         lock(&self.group.local).retired = None;
         self.write(Batch::default()).await

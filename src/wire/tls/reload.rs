@@ -9,8 +9,6 @@ use kv_core::sync::lock;
 use super::BadFile;
 use crate::net;
 
-/// The target that operators' log filters use for this module.
-const LOG: &str = "kv::wire::tls";
 /// The minimum interval between checks of the file.
 const INTERVAL: Duration = Duration::from_millis(500);
 
@@ -61,11 +59,11 @@ impl<T> Reloading<T> {
         let logged = std::mem::replace(&mut state.last_error, next.as_ref().err().cloned());
         match next {
             Ok(Some((value, text))) => {
-                log::info!(target: LOG, "reloaded TLS certificates from {path}");
+                log::info!("reloaded TLS certificates from {path}");
                 return Ok(state.loaded.insert((text.into(), Arc::new(value))).1.clone());
             }
             Err(error) if logged.as_ref() != Some(&error) => {
-                log::error!(target: LOG, "cannot reload {path}, keeping the previous certificates: {error}");
+                log::error!("cannot reload {path}, keeping the previous certificates: {error}");
             }
             _ => {}
         }

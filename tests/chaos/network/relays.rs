@@ -33,9 +33,9 @@ mod tests {
 
     use bytes::BytesMut;
     use kv_core::id::{ClusterId, NodeId, Start, StoreId};
+    use kv_testing::relay::{Link, Party};
     use kv_wire::frame::{GREETING, encode};
     use kv_wire::handshake::{Hello, Role};
-    use kv_testing::relay::{Link, Party};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
     use tokio::time::timeout;

@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kv_core::id::{StoreId};
+use kv_core::id::StoreId;
 use kv_wire::frame::{self, FrameLimits, FrameReader, GREETING};
 use kv_wire::handshake::{Hello, Welcome};
 use kv_wire::message::{ToClient, ToNode};
 use kv_wire::net::{Listener, Stream};
-use kv_wire::tree::{TreeFailure};
+use kv_wire::tree::TreeFailure;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

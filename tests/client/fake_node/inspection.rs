@@ -1,7 +1,10 @@
 //! What fake nodes show.
 
 use kv_core::id::{Epoch, NodeId};
-use kv_wire::report::{BackupAnswer, ClusterReport, HeldReport, Inspect, Inspection, LatencyReport, LocateReport, PeerReport, Phase, ReplicaReport, Role, ServiceReport, SiblingReport, StatsReport, StatusReport};
+use kv_wire::report::{
+    BackupAnswer, ClusterReport, HeldReport, Inspect, Inspection, LatencyReport, LocateReport, PeerReport, Phase,
+    ReplicaReport, Role, ServiceReport, SiblingReport, StatsReport, StatusReport,
+};
 
 use super::{CLUSTER, State};
 

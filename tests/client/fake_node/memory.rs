@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::bucket::{BlindWrite};
-use kv_core::id::{NodeId};
-use kv_core::key::{Key};
+use kv_core::bucket::BlindWrite;
+use kv_core::id::NodeId;
+use kv_core::key::Key;
 use kv_core::request::{Answer, Operation, Value};
 use kv_wire::list::{ListPage, ListRequest, Listed};
 

@@ -13,12 +13,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kv_core::compat::{Bucket};
+use kv_core::compat::Bucket;
 use kv_core::id::{Epoch, NodeId, StoreId};
 use kv_core::request::{Answer, Failure, Request};
 use kv_core::ring::{Member, Ring};
-use kv_wire::net::{Listener};
-use kv_wire::report::{RingReport};
+use kv_wire::net::Listener;
+use kv_wire::report::RingReport;
 use tokio::task::JoinHandle;
 
 use memory::Memory;

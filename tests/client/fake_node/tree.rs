@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_config::{NodeEntry};
-use kv_coordination::{SharedSession};
-use kv_coordination::api::{Service};
-use kv_coordination::local::{Local};
+use kv_config::NodeEntry;
+use kv_coordination::SharedSession;
+use kv_coordination::api::Service;
+use kv_coordination::local::Local;
 use kv_coordination::registry::{self, Founding};
-use kv_coordination::status::{SharedStatus};
+use kv_coordination::status::SharedStatus;
 use kv_core::id::{ClusterId, NodeId, StoreId};
 use kv_node::admin::gateway::{Gateway, GatewayConnection};
-use kv_wire::message::{ToClient};
+use kv_wire::message::ToClient;
 use kv_wire::report::{ClusterReport, ServiceReport};
-use kv_wire::tree::{TreeRequest};
+use kv_wire::tree::TreeRequest;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::{CLUSTER, FakeCluster, FakeNode};

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kv_testing::{free_addresses};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::programs::{named_by, run};
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::wait::until_ok;
+use kv_testing::free_addresses;
 use serde_json::Value;
 
 use super::kubernetes::{ISSUE, PASSWORD, Set};

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 
-use kv_wire::dial::{dial};
-use kv_wire::handshake::{Welcome};
-use kv_wire::tls::{Transport};
 use kv_test_support::http::Http;
 use kv_test_support::native::hello;
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::{SOON, until, until_ok};
 use kv_testing::relay::{Relays, Site};
+use kv_wire::dial::dial;
+use kv_wire::handshake::Welcome;
+use kv_wire::tls::Transport;
 
 use super::network::{Container, Network, skip};
 use super::probe;

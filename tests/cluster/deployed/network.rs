@@ -6,10 +6,10 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use kv_testing::{free_addresses};
 use kv_test_support::powerloss::{Skip, compile};
 use kv_test_support::skip::skip_unless_required;
 use kv_test_support::wait::{until, until_ok, until_true};
+use kv_testing::free_addresses;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;

@@ -6,8 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use ::redis::{Connection, FromRedisValue, InfoDict, RedisResult};
-use kv_testing::{free_addresses};
 use kv_test_support::wait::{until, until_ok, until_true};
+use kv_testing::free_addresses;
 
 use crate::cluster::following::READER;
 use crate::cluster::from_redis::{PASSWORD, Source, connect};

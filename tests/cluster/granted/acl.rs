@@ -1,6 +1,6 @@
 //! Users with ACL rules, on the ports that have no Redis commands.
 
-use kv_core::access::{Right};
+use kv_core::access::Right;
 
 use super::{Locked, grants, login};
 

@@ -1,18 +1,18 @@
 //! The limits of a `ClientRequest`. `table` covers its permissions.
 
 use bytes::Bytes;
-use kv_core::key::{Key};
-use kv_core::request::{Failure};
-use kv_core::version::{Object};
-use kv_testing::{Cluster};
-use kv_wire::dial::{dial};
-use kv_wire::frame::{FrameLimits, FrameReader};
-use kv_wire::tls::{Transport};
+use kv_core::key::Key;
+use kv_core::request::Failure;
+use kv_core::version::Object;
 use kv_test_support::native::{framed, hello};
 use kv_test_support::wait::SOON;
+use kv_testing::Cluster;
 use kv_wire::client::{ClientRequest, ClientResponse, EncodedRequest};
+use kv_wire::dial::dial;
 use kv_wire::envelope::{RequestEnvelope, ResponseEnvelope};
+use kv_wire::frame::{FrameLimits, FrameReader};
 use kv_wire::restore::{PAGE_OBJECTS_MAX, RestorePage};
+use kv_wire::tls::Transport;
 use tokio::io::AsyncWriteExt;
 
 use super::Native;

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kv::client::{Client};
+use kv::client::Client;
 use kv_core::access::{Right, UserChange};
 use kv_test_support::cli::cli;
 use kv_test_support::nodes::Nodes;

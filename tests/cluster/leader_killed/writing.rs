@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv::client::{Client, ClientError};
+use kv_checkers::nookeeper::history::{Answer, Call, ClientId};
 use kv_coordination::api::{Error, Read};
 use kv_coordination::tree::{Content, CreateMode, Path, Refusal, Revision, SessionId, Stat};
-use kv_wire::tree::{NodeStat, TreeAnswer, TreeFailure, TreeRequest};
-use kv_checkers::nookeeper::history::{Answer, Call, ClientId};
 use kv_test_support::nookeeper_recorder::Recorder;
+use kv_wire::tree::{NodeStat, TreeAnswer, TreeFailure, TreeRequest};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};

@@ -1,6 +1,6 @@
 //! An operator gets the readable keys out of a damaged or outdated store that has their only copy.
 
-use kv_core::key::{Key};
+use kv_core::key::Key;
 use kv_test_support::cli::{assert_reports, cli};
 use kv_test_support::programs::run;
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kv_core::id::{NodeId};
+use kv_core::id::NodeId;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::wait::until_true;

@@ -4,13 +4,13 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Stdio;
 
-use kv_testing::{free_addresses};
 use kv_test_support::cli::Cli;
 use kv_test_support::libraries::{SCRIPTS, command, libraries};
 use kv_test_support::process::Cluster;
 use kv_test_support::programs::run;
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::{until, until_true};
+use kv_testing::free_addresses;
 use tempfile::TempDir;
 
 use crate::cluster::command_line::RunningDemo;

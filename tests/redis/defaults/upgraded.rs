@@ -2,14 +2,14 @@
 
 use std::cell::Cell;
 
-use kv_core::id::{NodeId};
-use kv_wire::report::{Inspect, Inspection};
+use kv_core::id::NodeId;
 use kv_test_support::cli::{cli, cli_json};
 use kv_test_support::files;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::Release;
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::wait::until_true;
+use kv_wire::report::{Inspect, Inspection};
 
 use super::{TWO_KEYS, prepare};
 

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use kv_testing::{free_addresses};
 use kv_test_support::assertions::assert_contains;
 use kv_test_support::programs::Release;
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::until_true;
+use kv_testing::free_addresses;
 
 use super::Server;
 

@@ -5,11 +5,11 @@ use std::fs::{self, File};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use kv_testing::{free_addresses};
 use kv_test_support::programs::{Process, Release, built};
 use kv_test_support::redis_server;
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::wait::{until, until_ok, until_true};
+use kv_testing::free_addresses;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::timeout;
 

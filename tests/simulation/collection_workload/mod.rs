@@ -15,11 +15,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_core::collection::{ContentsKind as Kind};
-use kv_core::id::{NodeId};
-use kv_core::key::{Key};
 use kv_checkers::history::collections::{Command, Element, Event, Outcome};
 use kv_checkers::history::{ClientId, What};
+use kv_core::collection::ContentsKind as Kind;
+use kv_core::id::NodeId;
+use kv_core::key::Key;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};

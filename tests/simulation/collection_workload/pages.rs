@@ -4,13 +4,13 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::collection::{self, Contents, patch};
-use kv_core::id::{StoreId};
-use kv_core::key::{Key};
-use kv_core::version::{Record};
-use kv_storage::{Ranges, Space};
 use kv_checkers::history::What;
 use kv_checkers::history::collections::Event;
+use kv_core::collection::{self, Contents, patch};
+use kv_core::id::StoreId;
+use kv_core::key::Key;
+use kv_core::version::Record;
+use kv_storage::{Ranges, Space};
 
 use crate::recorder::Recorder;
 

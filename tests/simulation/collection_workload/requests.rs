@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use kv_core::collection::ContentsKind::{self as Kind, Hash, List, Set, SortedSet};
-use kv_core::key::{Key};
 use kv_checkers::history::collections::{Command, Element, Outcome};
 use kv_checkers::linearizability;
+use kv_core::collection::ContentsKind::{self as Kind, Hash, List, Set, SortedSet};
+use kv_core::key::Key;
 use kv_test_support::resp::Reply;
 
 /// Long enough for a few elements to fill a leaf. The common prefix also makes the separators of a sorted set long, so

@@ -12,8 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv::client::{Client};
-use kv_storage::memory::{MemoryDisk};
+use kv::client::Client;
 use kv_archive::archiver::{Archiver, Settings};
 use kv_archive::era::Era;
 use kv_archive::format::{Directory, Segment};
@@ -25,6 +24,7 @@ use kv_backup::place::Place;
 use kv_backup::store::{Listing, Store, StoreFuture};
 use kv_cli_runtime::Progress;
 use kv_node::groups::BackupSource;
+use kv_storage::memory::MemoryDisk;
 use kv_test_support::lock::lock;
 use kv_wire::history::Position;
 use rand::rngs::StdRng;

@@ -6,16 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kv_core::id::{StoreId};
-use kv_core::key::{Key};
-use kv_storage::{Ranges, Space};
 use kv_checkers::history::durability::Event;
 use kv_checkers::history::{What, WriteId};
 use kv_coordination::registry::recall_membership;
 use kv_core::bucket::BucketSettings;
+use kv_core::id::StoreId;
+use kv_core::key::Key;
 use kv_core::recovery::{Losses, ShardId};
 use kv_core::ring::Ring;
 use kv_core::shard::{ShardMap, hash_slot};
+use kv_storage::{Ranges, Space};
 use kv_test_support::lock::lock;
 
 use super::durability::values_in;

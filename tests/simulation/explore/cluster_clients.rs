@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kv::client::{Client};
-use kv_core::id::{NodeId};
+use kv::client::Client;
 use kv_core::bucket::{BucketSettings, Eviction};
+use kv_core::id::NodeId;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_test_support::resp::leaves;
 use kv_wire::group::ShardRoute;

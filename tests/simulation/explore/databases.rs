@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join, try_join_all};
-use kv::client::{Client};
-use kv_core::id::{NodeId};
+use kv::client::Client;
 use kv_core::bucket::{BucketSettings, MemoryPolicy};
+use kv_core::id::NodeId;
 use kv_test_support::resp::{Redis, leaves};
 use kv_wire::client::ClientRequest;
 use tokio::time::{Instant, sleep, timeout};

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use kv::client::{Client, Context, QuorumSize};
-use kv_core::id::{NodeId};
-use kv_core::key::{Key};
 use kv_checkers::history::durability::Event;
 use kv_checkers::history::{What, WriteId};
 use kv_core::bucket::BucketKind;
+use kv_core::id::NodeId;
+use kv_core::key::Key;
 use kv_test_support::resp::{Reply, leaves};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;

@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kv_config::{SyncPolicy};
 use kv_checkers::history::Fault;
+use kv_config::SyncPolicy;
 use kv_core::bucket::{BucketSettings, CollectionMode, Conflict, QuorumSize};
 use kv_test_support::numbers::number;
 use rand::rngs::StdRng;

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kv::client::{Client, ClientError};
-use kv_core::id::{NodeId, Partition, StoreId};
 use kv_checkers::history::What;
+use kv_core::id::{NodeId, Partition, StoreId};
 use kv_core::recovery::{Problem, Step};
 use kv_test_support::inspection::healthy_ring;
 use kv_test_support::lock::lock;

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv::client::{Client};
-use kv_core::id::{Epoch};
+use kv::client::Client;
+use kv_core::id::Epoch;
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::resharding::{ReshardCommand, ReshardPhase, ReshardReport, ReshardRequest};
 use rand::rngs::StdRng;

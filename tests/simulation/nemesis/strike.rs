@@ -1,7 +1,7 @@
 //! Chooses the targets of each kind of fault and injects it.
 
-use kv_core::id::{StoreId};
 use kv_checkers::history::{Fault, What};
+use kv_core::id::StoreId;
 use kv_simulated_net::set_fault;
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};

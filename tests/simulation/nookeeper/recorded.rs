@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_checkers::nookeeper::history::{Answer, Call, ClientId, WatchNumber};
 use kv_coordination::api::{self, Error, Read, Service, Session, SessionState, Watch};
 use kv_coordination::tree::{Change, Content, CreateMode, Listing, Outcome, Path, SessionId, Stat};
-use kv_coordination::watch::{Watched};
-use kv_checkers::nookeeper::history::{Answer, Call, ClientId, WatchNumber};
+use kv_coordination::watch::Watched;
 use kv_test_support::nookeeper_recorder::Recorder;
 use tokio::sync::watch;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kv::client::{ClientError};
-use kv_core::ring::change::{Action};
+use kv::client::ClientError;
+use kv_core::ring::change::Action;
 use kv_wire::change::{ChangeAnswer, ChangeRequest, NodePlanReport};
 use rand::Rng;
 use rand::seq::SliceRandom;

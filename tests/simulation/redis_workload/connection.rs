@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use kv_core::key::{Key};
 use kv_checkers::history::{ClientId, What};
 use kv_checkers::linearizability::Outcome;
 use kv_checkers::redis_model::Operation;
+use kv_core::key::Key;
 use kv_test_support::resp::Redis;
 use tokio::time::timeout;
 

@@ -1,7 +1,7 @@
 //! The keys in use. Checking a key takes time exponential in its writes of unknown outcome, so after a few of them a new
 //! key takes over its slot. The retired key is still read.
 
-use kv_core::key::{Key};
+use kv_core::key::Key;
 use rand::Rng;
 
 use super::KEY_PREFIX;

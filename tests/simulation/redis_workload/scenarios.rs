@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use kv_core::key::{Key};
 use kv_checkers::history::Fault;
+use kv_core::key::Key;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 

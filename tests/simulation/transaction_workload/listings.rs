@@ -1,9 +1,9 @@
 //! Compares the ways to get all keys of a sharded bucket with what reads find.
 
 use kv::client::{Client, ClientError};
-use kv_core::id::{NodeId};
 use kv_checkers::history::What;
 use kv_checkers::history::transactions::{Event, Form, Value};
+use kv_core::id::NodeId;
 
 use super::connection::Connection;
 use super::request::{Request, with_tag};

@@ -16,10 +16,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv::client::{Client};
-use kv_core::id::{NodeId};
+use kv::client::Client;
 use kv_checkers::history::transactions::{Event, Form, Operation, Outcome, Value};
 use kv_checkers::history::{ClientId, What};
+use kv_core::id::NodeId;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};

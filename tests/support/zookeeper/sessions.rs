@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use kv_coordination::api::{Error, Session};
 use kv_coordination::tree::{Path, SessionId};
-use kv_coordination::zookeeper::{ZooKeeper};
-use kv_testing::{free_addresses};
+use kv_coordination::zookeeper::ZooKeeper;
+use kv_testing::free_addresses;
 
 use super::Server;
 use crate::wait::{SOON, patient, until_ok};

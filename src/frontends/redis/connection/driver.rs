@@ -43,8 +43,6 @@ use crate::store::Channel;
 use crate::store::profile::{Profile, short_name};
 use crate::table::{Access, Call, Flag, Handler};
 
-const LOG_TARGET: &str = "kv::api::resp::connection";
-
 pub struct Connection {
     dispatcher: Dispatcher,
     background: Background,
@@ -462,7 +460,7 @@ impl Connection {
     fn close_for(&mut self, reason: impl std::fmt::Display) {
         let session = &self.dispatcher.session;
         session.node().stats.count(Counter::ConnectionErrors);
-        log::info!(target: LOG_TARGET, "Redis client {} closed: {reason}", session.caller().from());
+        log::info!("Redis client {} closed: {reason}", session.caller().from());
         self.dispatcher.is_closing = true;
     }
 }

@@ -10,8 +10,6 @@ use super::request::{Header, Outcome};
 use crate::runtime::env::{Moment, now};
 use crate::stats::{Counter, Latency, Stats};
 
-/// Operators' log filters match on this name.
-const LOG_TARGET: &str = "kv::node::coordinator::telling";
 /// When every request is slow, a few lines say as much as all of them.
 const LINES_PER_S_MAX: u32 = 10;
 
@@ -81,7 +79,7 @@ impl RequestMetrics {
             };
             let others =
                 if suppressed > 0 { format!("; {suppressed} earlier slow requests not logged") } else { String::new() };
-            log::warn!(target: LOG_TARGET, "request {call}: {line}{failed}{others}");
+            log::warn!("request {call}: {line}{failed}{others}");
         }
         RequestMetrics::count(cluster.stats(), kind, result);
         took

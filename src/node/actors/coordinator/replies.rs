@@ -12,9 +12,6 @@ use super::table::{Alarm, Operation, OperationKind};
 use super::write::{Minted, Recovery};
 use crate::actors::replica::messages::OwnAnswer;
 
-/// The target that operators' log filters use for this module.
-const LOG_TARGET: &str = "kv::node::coordinator";
-
 impl Coordinator {
     pub(super) fn on_own_answer(&mut self, answer: OwnAnswer) {
         match answer {
@@ -64,7 +61,7 @@ impl Coordinator {
             PeerReply { response: PeerResponse::Copied { .. }, .. } => {}
             ToCoordinator::Drained => self.on_drained(from),
             ToCoordinator::Failed { id, error } => self.on_failed(id, from, error),
-            _ => log::debug!(target: LOG_TARGET, "ignoring an unexpected reply from store {from:?}"),
+            _ => log::debug!("ignoring an unexpected reply from store {from:?}"),
         }
     }
 
@@ -101,7 +98,7 @@ impl Coordinator {
 
     /// Store `from` failed or refused its part of operation `id`.
     fn on_failed(&mut self, id: u64, from: StoreId, error: ReplicaError) {
-        log::debug!(target: LOG_TARGET, "operation {id} failed on store {from:?}: {error}");
+        log::debug!("operation {id} failed on store {from:?}: {error}");
         if self.ops.remote.on_reply(id, from, false, &mut self.ops.stores) {
             return;
         }

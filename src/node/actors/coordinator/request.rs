@@ -127,7 +127,7 @@ fn failed_repeat(failure: Failure) -> Failure {
     if failure.outcome_unknown() {
         return failure;
     }
-    log::debug!(target: "kv::node::coordinator", "cannot repeat a write: {failure}");
+    log::debug!("cannot repeat a write: {failure}");
     let reason = "the write was stored, but could not be ordered after a concurrent write; read the key to see which \
                   took effect";
     Failure::OutcomeUnknown(reason.into())

@@ -82,10 +82,9 @@ impl<'a> Router<'a> {
         match started {
             Ok(id) => match self.ops.table.get(id) {
                 Some(operation) => operation.header.reply_to = Some(reply_to),
-                None => log::error!(
-                    target: "kv::node::coordinator",
-                    "internal error: operation {id} ended while it was starting; its request gets no reply"
-                ),
+                None => {
+                    log::error!("internal error: operation {id} ended while it was starting; its request gets no reply")
+                }
             },
             Err(failure) => self.ops.reply(reply_to, kind, Err(failure)),
         }

@@ -143,10 +143,7 @@ impl BallotCeiling {
             Ok(0) => 0,
             Ok(ceiling) if is_plausible(ceiling, &parts.env) => ceiling,
             _ => {
-                log::warn!(
-                    target: "kv::node::replica::claims",
-                    "the stored ballot ceiling is unreadable or far ahead of the clock; using the clock"
-                );
+                log::warn!("the stored ballot ceiling is unreadable or far ahead of the clock; using the clock");
                 parts.env.timestamp()
             }
         }

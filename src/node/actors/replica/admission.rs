@@ -146,7 +146,6 @@ fn load_departure(engine: &dyn Engine) -> Option<Epoch> {
         Ok(epoch) => std::str::from_utf8(&epoch?).ok()?.parse().ok(),
         Err(error) => {
             log::error!(
-                target: "kv::node::replica::farewell",
                 "cannot read whether this store has left the cluster, so it rejects all writes; check the disk and \
                  restart the node: {error}"
             );

@@ -44,12 +44,9 @@ impl Reply {
     }
 }
 
-/// The log target of request handling. Operators filter by it, so it does not follow the module path.
-pub(super) const LOG_TARGET: &str = "kv::node::replica::storing";
-
 /// Logs a failed read and converts it for the caller.
 pub(super) fn unreadable(error: StorageError) -> ReplicaError {
-    log::error!(target: LOG_TARGET, "storage read failed: {error}");
+    log::error!("storage read failed: {error}");
     ReplicaError::Unreadable(error.to_string())
 }
 

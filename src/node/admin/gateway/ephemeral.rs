@@ -63,7 +63,6 @@ pub(super) async fn delete(session: &dyn Session, node: &EphemeralNode) {
     };
     if let Err(error) = deleted {
         log::warn!(
-            target: "kv::node::gateway::held",
             "cannot delete ephemeral znode {}; it remains until session {} ends: {error}",
             node.path,
             node.session

@@ -64,11 +64,7 @@ impl Bootstrap {
         if was_sent || 2 * foreign.len() > others {
             return Some(Ending::made_apart(&foreign, refusal));
         }
-        log::warn!(
-            target: "kv::node::bootstrap::shown",
-            "another cluster is using a member's address ({}): {refusal}",
-            foreign.join(", ")
-        );
+        log::warn!("another cluster is using a member's address ({}): {refusal}", foreign.join(", "));
         None
     }
 

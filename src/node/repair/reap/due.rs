@@ -59,7 +59,7 @@ pub(super) fn queued(
 /// Whether the partition may have a queue entry whose grace period started at or before `until_ms`.
 pub(super) fn is_any(engine: &dyn Engine, partition: Partition, until_ms: u64) -> bool {
     let page = engine.scan_page(Space::Meta, &queue::of(partition), None, 1).unwrap_or_else(|error| {
-        log::warn!(target: "kv::node::reap", "cannot read the tombstone queue of partition {partition}: {error}");
+        log::warn!("cannot read the tombstone queue of partition {partition}: {error}");
         ScanPage::default()
     });
     let Some((key, value)) = page.entries.first() else { return page.next.is_some() };

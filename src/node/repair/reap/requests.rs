@@ -123,10 +123,7 @@ impl Reaper {
         let page = match page {
             Ok(page) => page,
             Err(error) => {
-                log::warn!(
-                    target: "kv::node::reap::asking",
-                    "cannot read the tombstone queue of partition {partition}: {error}"
-                );
+                log::warn!("cannot read the tombstone queue of partition {partition}: {error}");
                 return self.blocks(partition, Block::Unable(self.parts.own));
             }
         };

@@ -13,8 +13,6 @@ use crate::actors::replica::messages::Settle;
 use crate::repair::drain;
 use crate::store::readable;
 
-const LOG_TARGET: &str = "kv::node::transfer::farewell";
-
 impl Mover {
     /// Whether this store must become empty. The sweep then checks all partitions at once.
     pub(super) fn is_leaving(&self) -> bool {
@@ -43,7 +41,6 @@ impl Mover {
                 Ok(false) if this.parts.ring.load().ring.epoch == epoch => this.report_empty(change, ctx),
                 Ok(_) => {}
                 Err(error) => log::warn!(
-                    target: LOG_TARGET,
                     "cannot check whether the store is empty: {error}. To give up what is unreadable, stop this node \
                      and run `kv-cli cluster forget`"
                 ),

@@ -9,9 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
 
-/// The target that operators' log filters use for this module.
-const LOG_TARGET: &str = "kv::node::disk";
-
 /// Whether a store accepts writes.
 #[derive(Debug, Default)]
 pub struct Gate {
@@ -91,7 +88,7 @@ impl Gate {
         if self.failed.set(reason).is_ok() {
             self.was_full.store(was_full, Ordering::Relaxed);
             let reason = self.failed.get().map_or("", String::as_str);
-            log::error!(target: LOG_TARGET, "this replica rejects all writes: {reason}");
+            log::error!("this replica rejects all writes: {reason}");
         }
     }
 
@@ -101,11 +98,10 @@ impl Gate {
             let [free, wanted] = [bytes_free, bytes_wanted].map(|bytes| bytes >> 20);
             if full {
                 log::warn!(
-                    target: LOG_TARGET,
                     "the disk is nearly full ({free} MiB free): only removals are accepted until {wanted} MiB are free"
                 );
             } else {
-                log::warn!(target: LOG_TARGET, "the disk has free space again ({free} MiB)");
+                log::warn!("the disk has free space again ({free} MiB)");
             }
         }
         if !full && self.has_failed() && self.was_full.load(Ordering::Relaxed) {

@@ -1,17 +1,17 @@
 //! Tries every HTTP route and native request. `table.rs` lists them, and fails if one is missing.
 
-use kv_core::access::{Right};
-use kv_core::bucket::{OnSiblings};
-use kv_core::key::{Key};
+use kv_core::access::Right;
+use kv_core::bucket::OnSiblings;
+use kv_core::key::Key;
 use kv_core::request::{Change, Condition, Edit, Operation, Options, Request};
-use kv_wire::dial::{dial};
-use kv_wire::frame::{FrameLimits, FrameReader};
-use kv_wire::handshake::{Hello, Role};
-use kv_wire::message::{ToClient, ToNode};
-use kv_wire::tls::{Transport};
 use kv_test_support::native::{framed, hello};
 use kv_test_support::nodes::GATEWAY;
 use kv_test_support::wait::{SOON, until_true};
+use kv_wire::dial::dial;
+use kv_wire::frame::{FrameLimits, FrameReader};
+use kv_wire::handshake::{Hello, Role};
+use kv_wire::message::{ToClient, ToNode};
+use kv_wire::tls::Transport;
 use tokio::io::AsyncReadExt;
 
 use super::super::table::{self, Takes};

@@ -5,10 +5,10 @@ use std::fmt::Display;
 use std::pin::pin;
 use std::time::Duration;
 
-use kv::client::{ClientError};
-use kv_core::id::{NodeId};
-use kv_wire::tree::{TreeRequest};
+use kv::client::ClientError;
+use kv_core::id::NodeId;
 use kv_test_support::resp::{Redis, Reply, leaves};
+use kv_wire::tree::TreeRequest;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{ORDINARY, POLL, Phase, QUIET_TIME, TRANSACTIONAL, bucket};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kv_core::id::{NodeId};
 use kv_checkers::history::What;
+use kv_core::id::NodeId;
 use kv_simulated_net::{clear_faults, set_fault};
 use rand::Rng;
 use rand::rngs::StdRng;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kv_core::id::{NodeId};
+use kv_core::id::NodeId;
 use kv_test_support::resp::leaves;
 use tokio::time::{Instant, sleep};
 

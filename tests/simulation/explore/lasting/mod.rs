@@ -16,14 +16,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, join_all};
-use kv::client::{Client};
-use kv_core::id::{NodeId};
-use kv_core::key::{Key};
-use kv_wire::tree::{TreeRequest};
+use kv::client::Client;
 use kv_checkers::history::What;
+use kv_core::id::NodeId;
+use kv_core::key::Key;
 use kv_core::shard::hash_slot;
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::group::ShardRoutes;
+use kv_wire::tree::TreeRequest;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};

@@ -1,11 +1,11 @@
 //! The recovery steps that an operator performs on the machines.
 
-use kv_core::id::{NodeId};
-use kv_storage::home::{Home};
 use kv_checkers::history::{Fault, What};
 use kv_coordination::nookeeper::store::{recover, survey};
 use kv_coordination::nookeeper::types::{Endpoint, RaftId};
+use kv_core::id::NodeId;
 use kv_core::recovery::Step;
+use kv_storage::home::Home;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use kv::client::{Client, ClientError};
-use kv_coordination::registry::{CLUSTER, ClusterRecord};
-use kv_core::id::{NodeId, StoreId};
-use kv_wire::change::{ChangeRequest};
-use kv_wire::report::{Inspect, Inspection};
-use kv_wire::tree::{TreeAnswer, TreeRequest};
 use kv_checkers::history::What;
 use kv_checkers::history::durability::Event;
 use kv_coordination::registry::losses::LossRecord;
+use kv_coordination::registry::{CLUSTER, ClusterRecord};
+use kv_core::id::{NodeId, StoreId};
+use kv_wire::change::ChangeRequest;
 use kv_wire::client::{ClientRequest, ClientResponse};
+use kv_wire::report::{Inspect, Inspection};
 use kv_wire::resharding::{ReshardCommand, ReshardRequest};
+use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;
 
 use super::Status;

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kv_coordination::api::{self, Error, Service, Session};
-use kv_coordination::local::{Local};
-use kv_coordination::state::{State};
+use kv_coordination::local::Local;
+use kv_coordination::state::State;
 use kv_test_support::lock::lock;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

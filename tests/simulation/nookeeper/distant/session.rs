@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_coordination::api::{self, Error, Read, Session, SessionState, Watch};
-use kv_coordination::tree::{Change, Content, CreateMode, Listing, Outcome, Path, Refusal, Revision, SessionId, Stat, Tree};
-use kv_coordination::watch::{Watched};
+use kv_coordination::tree::{
+    Change, Content, CreateMode, Listing, Outcome, Path, Refusal, Revision, SessionId, Stat, Tree,
+};
+use kv_coordination::watch::Watched;
 use kv_test_support::lock::lock;
 use tokio::sync::watch;
 use tokio::time::sleep;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use kv_config::{Config};
+use kv_config::Config;
 use kv_core::id::{ClusterId, Start};
-use kv_node::cluster::bootstrap::{Reception};
+use kv_node::cluster::bootstrap::Reception;
 use kv_wire::frame::{self, FrameReader, GREETING};
 use kv_wire::net::{self, Listener};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -4,18 +4,18 @@ use std::error::Error;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use kv_native::{acceptor};
-use kv_listener::{Frontend};
-use kv_coordination::nookeeper::{Nookeeper};
+use kv_checkers::nookeeper::history::Replica;
+use kv_coordination::nookeeper::Nookeeper;
 use kv_core::id::{NodeId, StoreId};
+use kv_listener::Frontend;
+use kv_native::acceptor;
 use kv_node::cluster::bootstrap::{Bootstrap, BootstrapError, Ending, SharedHome, refused_for_good};
 use kv_node::runtime::env::{Env, Simulated};
-use kv_storage::{StorageError};
-use kv_storage::home::{Home};
-use kv_wire::net::{Listener};
-use kv_checkers::nookeeper::history::Replica;
+use kv_storage::StorageError;
+use kv_storage::home::Home;
 use kv_test_support::in_process::Unobserved;
 use kv_test_support::lock::lock;
+use kv_wire::net::Listener;
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_config::{Config};
+use kv_config::Config;
 use kv_coordination::api::{self, Service, Session};
-use kv_coordination::nookeeper::{Nookeeper};
+use kv_coordination::nookeeper::Nookeeper;
 use kv_coordination::registry::{self, Joiner};
 use kv_node::cluster::bootstrap::{Ending, Reception};
-use kv_node::runtime::env::{Env};
+use kv_node::runtime::env::Env;
 use tokio::time::sleep;
 
 /// The interval between registry polls.

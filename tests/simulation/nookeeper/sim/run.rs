@@ -4,9 +4,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kv_coordination::nookeeper::{runtime};
 use kv_checkers::nookeeper::history::{History, Micros};
 use kv_checkers::nookeeper::invariants::{self, Violation};
+use kv_coordination::nookeeper::runtime;
 use kv_test_support::lock::lock;
 use kv_test_support::nookeeper_recorder::Recorder;
 use rand::rngs::StdRng;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use kv_config::{Config, NodeEntry};
 use kv_coordination::registry::{STORES, StoreRecord};
-use kv_coordination::tree::{Path};
-use kv_core::id::{NodeId};
-use kv_node::cluster::bootstrap::{Ending};
+use kv_coordination::tree::Path;
+use kv_core::id::NodeId;
+use kv_node::cluster::bootstrap::Ending;
 use kv_test_support::lock::lock;
 use kv_test_support::nookeeper_recorder::Recorder;
 use rand::rngs::StdRng;

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_checkers::nookeeper::history::Micros;
 use kv_coordination::api::{Answer, Error, Service, Session};
 use kv_coordination::tree::{CreateMode, Path, Refusal};
-use kv_checkers::nookeeper::history::Micros;
 use kv_test_support::nookeeper_recorder::Recorder;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

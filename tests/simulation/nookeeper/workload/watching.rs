@@ -2,7 +2,7 @@
 
 use kv_coordination::api::{Error, Watch};
 use kv_coordination::tree::{Path, Refusal};
-use kv_coordination::watch::{Watched};
+use kv_coordination::watch::Watched;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 

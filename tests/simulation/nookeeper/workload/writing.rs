@@ -1,6 +1,6 @@
 //! Clients that create, set, delete and read nodes.
 
-use kv_coordination::api::{Error};
+use kv_coordination::api::Error;
 use kv_coordination::tree::{CreateMode, Path};
 use rand::Rng;
 use rand::seq::IndexedRandom;

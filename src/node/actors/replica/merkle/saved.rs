@@ -19,7 +19,6 @@ use super::change::TreeChange;
 use super::log::{self as change_log, HEAD, LogId, REJECTED, SEGMENT};
 use super::trees::TreeContents;
 
-const LOG_TARGET: &str = "kv::node::replica::tree_kept";
 /// Followed by the partition number in two big-endian bytes.
 const PREFIX: &[u8] = b"tree/";
 /// Entries per scan: a few megabytes.
@@ -79,10 +78,10 @@ impl SavedTrees {
         if !removals.changes.is_empty()
             && let Err(error) = engine.apply(removals).and_then(|()| engine.sync())
         {
-            log::warn!(target: LOG_TARGET, "cannot delete the change log of the previous start: {error}");
+            log::warn!("cannot delete the change log of the previous start: {error}");
         }
         if !found.trees.is_empty() {
-            log::info!(target: LOG_TARGET, "loaded the saved Merkle trees of {} partitions", found.trees.len());
+            log::info!("loaded the saved Merkle trees of {} partitions", found.trees.len());
         }
         Ok(SavedTrees { start, found: Mutex::new(found) })
     }
@@ -126,7 +125,7 @@ impl Recovered {
             });
             recovered.keys.extend(keys.into_iter().map(|(_, key)| key));
             let Some(valid_from) = valid_from else {
-                log::warn!(target: LOG_TARGET, "the change log is incomplete; {} Merkle trees will be rebuilt", own.len());
+                log::warn!("the change log is incomplete; {} Merkle trees will be rebuilt", own.len());
                 continue;
             };
             let valid = own.into_iter().filter(|(_, checkpoint)| checkpoint.position >= valid_from);

@@ -61,7 +61,7 @@ impl Replica {
             }
             (CopyError::Local(_), Ok(_)) => ReplicaError::Late,
         };
-        log::debug!(target: "kv::node::replica::copies", "operation {} cannot copy a collection: {error}", store.id);
+        log::debug!("operation {} cannot copy a collection: {error}", store.id);
         store.sink.answer(vec![ToCoordinator::Failed { id: store.id, error }]);
     }
 }

@@ -16,7 +16,7 @@ use crate::actors::replica::cache::{CacheIndex, CachedRecord};
 use crate::actors::replica::messages::OwnAnswer;
 use crate::actors::replica::pages::{PageChanges, replica_error};
 use crate::actors::replica::records::{MergeBase, needs_long_join};
-use crate::actors::replica::turn::{Check, LOG_TARGET, Outcome, Reply, Turn, malformed};
+use crate::actors::replica::turn::{Check, Outcome, Reply, Turn, malformed};
 use crate::runtime::env::Moment;
 use crate::stats::Counter;
 use crate::store::disk::Ticket;
@@ -276,7 +276,6 @@ impl Replica {
         let Some(Doubt { actor, remembered, claimed }) = doubt else { return };
         self.parts.stats.count(Counter::Doubts);
         log::error!(
-            target: LOG_TARGET,
             "a key of bucket {}: version counter regression: this store's actor {actor} is at {remembered} here but at \
              {claimed} elsewhere. This store has lost writes, or a client forged a causal context. Later writes use a \
              new actor; check that this node's disk honors fsync",
