@@ -25,7 +25,7 @@ use kv_wire::report::{Inspect, Inspection, RingReport};
 use kv_wire::resolver;
 use kv_wire::servers::is_same_place;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -87,7 +87,7 @@ impl Topology {
         if let Some(name) = &settings.cluster {
             cluster.get_or_init(|| name.clone());
         }
-        let mut rng = settings.seed.map_or_else(SmallRng::from_os_rng, SmallRng::seed_from_u64);
+        let mut rng = settings.seed.map_or_else(rand::make_rng, SmallRng::seed_from_u64);
         let mut links = LinkFactory { settings, cluster, relay: None };
         let seeds: Vec<Arc<Link>> = links.settings.servers.iter().map(|s| links.open(s, None, &mut rng)).collect();
         let deadline = Instant::now() + links.settings.timeout;

@@ -45,6 +45,7 @@ pub struct TypedEntry {
 }
 
 impl TypedEntry {
+    /// An entry with these siblings.
     pub fn new(key: Bytes, values: Vec<TypedValue>) -> TypedEntry {
         TypedEntry { key, values }
     }

@@ -24,7 +24,6 @@ use kv_storage::home::disk::DiskHome;
 use kv_storage::home::memory::MemoryDirectory;
 use kv_storage::{self as storage, StorageError};
 use kv_termination::signals;
-use rand::{Rng, TryRngCore};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::server::{ServeError, Server, StartHooks};
@@ -263,5 +262,5 @@ pub(super) fn open_disk(config: &Config) -> Result<DiskHome, StorageError> {
 }
 
 fn random_store_id() -> StoreId {
-    StoreId(rand::rngs::OsRng.unwrap_err().random())
+    StoreId(rand::random())
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::sync::lock;
-use rand::Rng;
+use rand::{Rng, RngExt};
 
 use super::{Batch, Engine, Ranges, Space, StorageError, key_range};
 

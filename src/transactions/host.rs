@@ -20,7 +20,7 @@ use kv_node::groups::Services;
 use kv_node::redis::Feature;
 use kv_node::runtime::env::{Purpose, now};
 use kv_node::runtime::tasks;
-use rand::RngCore;
+use rand::Rng;
 
 use crate::budgets::Shared;
 use crate::message::{Envelope, Message, Response, Status, decode, encode_bulk};

@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use kv_core::access::acl::Passwords;
 use kv_core::access::{Digest, Grants, UserChange, Users};
 use kv_core::id::NodeId;
-use rand::{Rng, TryRngCore};
 use serde::{Deserialize, Serialize};
 
 /// Why a change that [sets a password](sets_password) is refused. An older node would refuse the user's logins.
@@ -30,7 +29,7 @@ pub struct Secret(pub String);
 impl Secret {
     /// Generates 256 random bits, in hexadecimal so that they need no escaping in a URL.
     pub fn draw() -> Secret {
-        Secret(hex::encode(rand::rngs::OsRng.unwrap_err().random::<[u8; 32]>()))
+        Secret(hex::encode(rand::random::<[u8; 32]>()))
     }
 
     /// Removes what a file or a copy from a terminal adds. The outer spaces of a password are part of it.

@@ -3,7 +3,6 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD_NO_PAD as BASE64;
 use kv_core::access::Digest;
-use rand::{Rng, TryRngCore};
 use ring::digest::{Context, SHA256};
 
 use crate::access::Secret;
@@ -49,7 +48,7 @@ impl Password {
 
     /// The stored form, with a new salt. This is slow.
     pub fn hash(&self) -> Digest {
-        self.hash_with(&rand::rngs::OsRng.unwrap_err().random::<[u8; 16]>())
+        self.hash_with(&rand::random::<[u8; 16]>())
     }
 
     /// This is slow. A hash with other parameters matches nothing, so a stored record cannot raise the cost.

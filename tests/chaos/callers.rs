@@ -15,7 +15,7 @@ use kv_core::id::NodeId;
 use kv_test_support::process::{Cluster, Setup};
 use kv_testing::wait_until_ready;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;

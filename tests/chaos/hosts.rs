@@ -8,7 +8,7 @@ use std::time::Duration;
 use kv::client::{Client, ClientError};
 use kv_wire::tree::TreeRequest;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use crate::chaos::schedule::{Fault, Round, Strike};

@@ -16,7 +16,7 @@ use kv_checkers::history::{Call, ClientId, Covering, OperationId, Quorums, Write
 use kv_core::key::Key;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use crate::chaos::databases;

@@ -15,7 +15,7 @@ use kv_wire::handshake::{Hello, Refusal, VERSIONS, Welcome};
 use kv_wire::message::{ToClient, ToNode};
 use kv_wire::tls::Transport;
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::sleep;

@@ -17,7 +17,7 @@ use kv_test_support::wait::{until, until_ok, until_true};
 use kv_testing::process::Failing;
 use kv_wire::report::{Inspect, Inspection};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rustix::io::Errno;
 
 /// The node with the faulty disk.

@@ -16,7 +16,7 @@ use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::skip::skip_part;
 use kv_test_support::wait::{until_listening, until_ok, until_true};
 use kv_testing::{Cluster, free_addresses};
-use rand::RngCore;
+use rand::Rng;
 
 const PARTITIONS: u32 = 4;
 const HOUR: Duration = Duration::from_secs(3600);

@@ -11,7 +11,7 @@ use kv_test_support::wait::{until, until_ok, until_true};
 use kv_testing::free_addresses;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::cluster::from_redis::{Source, connect, query};
 use crate::cluster::rdb::{kv, reply, start_source, words};

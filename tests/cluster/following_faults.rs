@@ -11,7 +11,7 @@ use kv_test_support::programs::run;
 use kv_test_support::wait::until_ok;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use self::deployment::{Contents, Deployment, contents};
 use crate::cluster::following::{Follower, log, until_logged};

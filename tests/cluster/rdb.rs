@@ -14,7 +14,7 @@ use kv_test_support::skip::skip;
 use kv_testing::free_addresses;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::cluster::from_redis::{Source, connect, query};
 

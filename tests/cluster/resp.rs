@@ -14,7 +14,7 @@ use kv_test_support::wait::until_true;
 use kv_testing::{Cluster, free_addresses};
 use kv_wire::tree::TreeRequest;
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 
 /// Starts three nodes and returns their Redis addresses.

@@ -14,7 +14,7 @@ use kv_test_support::numbers::number;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::until;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 const KEYS: usize = 50;

@@ -11,7 +11,7 @@ use kv_storage::fjall::{FjallEngine, Settings};
 use kv_storage::home::Home;
 use kv_storage::home::disk::DiskHome;
 use kv_storage::{Batch, Engine, Space};
-use redb::{ReadableDatabase, TableDefinition};
+use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::{Scene, lose_power_after, prepare};
 

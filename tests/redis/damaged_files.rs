@@ -20,7 +20,7 @@ use kv_test_support::wait::{until_ok, until_true};
 use kv_testing::process::Failing;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 
 /// Database 1 is transactional.

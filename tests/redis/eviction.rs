@@ -10,7 +10,7 @@ use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::wait::until;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 /// The size of a key with its value.
 const ENTRY_BYTES: u64 = 1024;

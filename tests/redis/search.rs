@@ -8,7 +8,7 @@ use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::search::{KINDS, Query, Workload};
 use kv_test_support::wait::until_true;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const WORKLOAD: Workload = Workload("k");
 const CREATE: &str = "FT.CREATE i PREFIX 1 d: STOPWORDS 1 x SCHEMA t TAG n NUMERIC SORTABLE x AS text TEXT WEIGHT 2 \

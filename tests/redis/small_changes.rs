@@ -10,7 +10,7 @@ use kv_wire::handshake::VERSIONS;
 use kv_wire::release::PEER_VERSION_MIN;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::modules::until_enabled;
 

@@ -7,7 +7,7 @@ use kv_core::version::Record;
 use kv_node::actors::replica::Recovered;
 use kv_storage::{Batch, Engine, Space};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::recorder::Recorder;
 

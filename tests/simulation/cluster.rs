@@ -16,7 +16,7 @@ use kv_core::id::{NodeId, StoreId};
 use kv_node::cluster::bootstrap::Ending;
 use kv_wire::tls::Tls;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::explore::census::Census;
 use crate::explore::{cluster_clients, databases};

@@ -9,7 +9,7 @@ use kv_storage::ScanPage;
 use kv_storage::memory::MemoryDisk;
 use kv_storage::{Batch, Engine, Ranges, Space, StorageError};
 use kv_test_support::lock::lock;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use kv::client::{Client, ClientError};
 use kv_checkers::history::{What, WriteId};
 use kv_core::key::Key;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

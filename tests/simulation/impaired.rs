@@ -6,7 +6,7 @@ use std::time::Duration;
 use kv::client::Client;
 use kv_wire::tree::TreeRequest;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

@@ -23,7 +23,7 @@ use kv_storage::home::Home;
 use kv_storage::{Ranges, Space};
 use kv_test_support::lock::lock;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::runtime::UnhandledPanic;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::LocalSet;

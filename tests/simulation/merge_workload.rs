@@ -17,7 +17,7 @@ use kv_core::mutants::Mutant;
 use kv_test_support::resp::{Redis, Reply};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::MERGE;

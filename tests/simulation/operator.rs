@@ -21,7 +21,7 @@ use kv_wire::change::{ChangeAnswer, ChangeRequest, NodePlanReport, PlanReport};
 use kv_wire::tree::TreeFailure;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 use crate::explore::census::Census;

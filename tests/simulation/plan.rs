@@ -8,7 +8,7 @@ use kv::client::Client;
 use kv_checkers::history::{Fault, Quorums};
 use kv_config::Config;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::explore::Exploration;
 use crate::nemesis::{Kind, Temper};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kv_checkers::history::{Call, ClientId, Outcome, Quorums};
 use kv_core::key::Key;
 use kv_test_support::resp::{Redis, Reply};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::{sleep, timeout};
 

@@ -11,7 +11,7 @@ use kv_checkers::history::What;
 use kv_core::key::Key;
 use kv_core::request::Failure;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 use crate::operator::Desk;

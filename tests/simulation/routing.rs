@@ -9,7 +9,7 @@ use std::time::Duration;
 use kv_core::mutants::Mutant;
 use kv_test_support::resp::Redis;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::RESP_PORT;

@@ -27,7 +27,7 @@ use kv_wire::message::{ToClient, ToNode};
 use kv_wire::net::{self, Stream};
 use kv_wire::tls::{Authority, Holder, Tls, Transport};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 use tokio::task::{JoinSet, spawn_local};

@@ -13,7 +13,7 @@ use kv_checkers::history::{Call, ClientId, Covering, OperationId, Outcome, Quoru
 use kv_core::key::Key;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::cluster::LWW;
 use crate::expiring;

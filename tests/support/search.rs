@@ -2,7 +2,7 @@
 //!
 //! The oracle needs no model of the writes, so keys may expire, be evicted or return from a backup at any time.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};

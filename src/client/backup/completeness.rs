@@ -20,15 +20,20 @@ use super::merger::partition_of;
 pub struct IncompleteBucket {
     /// `None` stands for all buckets without properties of their own.
     pub name: Option<String>,
+    /// How many of its partitions are affected.
     pub partitions: u32,
     /// Empty for a shard that cannot serve, if all its replicas were read.
     pub faults: BTreeSet<(NodeId, ReplicaFault)>,
 }
 
+/// Why a backup cannot rely on a replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ReplicaFault {
+    /// Its node was left out.
     Skipped,
+    /// Reading it failed.
     Unreadable,
+    /// It may lack data until it is repaired.
     NeedsRepair,
 }
 

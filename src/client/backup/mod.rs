@@ -333,6 +333,7 @@ impl Backup {
         self.missing_buckets.is_empty() && self.incomplete_buckets().is_empty()
     }
 
+    /// The buckets of which the backup may lack keys or versions.
     pub fn incomplete_buckets(&self) -> Vec<IncompleteBucket> {
         self.completeness.incomplete_buckets()
     }

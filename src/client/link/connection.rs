@@ -29,7 +29,7 @@ use kv_wire::report::{Inspect, Inspection};
 use kv_wire::tls::Transport;
 use kv_wire::{collection, stranger};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 
 use openraft::ServerState;
 use openraft::raft::{VoteRequest, VoteResponse};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
 use tokio::time::{Duration, Instant, sleep_until};

@@ -4,7 +4,7 @@
 use kv_core::election::skipped_terms;
 use openraft::raft::VoteRequest;
 use openraft::{LogId, Vote};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value as Model, json};
 
 use super::*;
@@ -140,7 +140,7 @@ fn updates_match_a_model() {
     let mut changed = 0;
     for operation in "delete set merge clear add toggle append insert pop trim".split(' ').cycle().take(8000) {
         let parents = rng.random_range(0..2);
-        let chosen = segments[..5].choose_multiple(rng, parents).chain(segments.choose(rng));
+        let chosen = segments[..5].sample(rng, parents).chain(segments.choose(rng));
         let (path_text, pattern): (String, String) = chosen.copied().unzip();
         let pattern = regex_lite::Regex::new(&format!("^{pattern}$")).unwrap();
         let mut model = random_value(rng, 4);

@@ -15,7 +15,6 @@ use kv_core::version::Context;
 use kv_json::collection::{Binary, CollectionJson};
 use kv_node::clients::access::Caller;
 use kv_redis::collections::Render;
-use rand::{Rng, TryRngCore};
 
 use super::backend::Backend;
 use super::conditions::{Conditions, Verdict};
@@ -253,7 +252,7 @@ impl<'r> ObjectRequest<'r> {
 /// Needs the permission to write the whole bucket.
 pub fn random_key(caller: &Caller, bucket: Bytes) -> HttpResult<Key> {
     caller.may(Need::Bucket(Right::Write, &bucket))?;
-    let name: u128 = rand::rngs::OsRng.unwrap_err().random();
+    let name: u128 = rand::random();
     Ok(Key::new(bucket, format!("{name:032x}")))
 }
 

@@ -17,7 +17,7 @@ use kv_core::version::{Actor, Dot, Object, Payload, Sibling, Timestamp, from_wal
 use kv_wire::boxed;
 use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse, RepairRequest};
 use kv_wire::restore::{EncodedKey, ImportPage, RestorePage, Restored};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::NodeHandle;
 use crate::actors::replica::messages::{Envelope, ReplicaBatch};

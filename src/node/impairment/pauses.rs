@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::cluster::view::SharedRing;
 use crate::runtime::env::{Env, Purpose, now};

@@ -20,7 +20,7 @@ use kv_core::version::{Dot, Object, Timestamp};
 use kv_wire::heartbeat::Told;
 use kv_wire::net;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng, TryRngCore};
+use rand::{Rng, RngExt, SeedableRng};
 
 use crate::runtime::clocks::Clocks;
 use crate::runtime::hybrid::{ClockReading, HybridClock};
@@ -155,7 +155,7 @@ impl Env {
     /// Uses real threads, the machine's clocks and OS randomness. Must be called inside an actix system.
     pub fn real(arbiters: usize) -> Env {
         let mut seed = [0; 32];
-        rand::rngs::OsRng.unwrap_err().fill_bytes(&mut seed);
+        rand::fill(&mut seed);
         let started: Vec<Arbiter> = (1..arbiters).map(|_| Arbiter::new()).collect();
         let handles: Vec<_> = std::iter::once(Arbiter::current()).chain(started.iter().map(Arbiter::handle)).collect();
         let watchdog = Arc::new(Watchdog::default());
@@ -310,7 +310,7 @@ impl Env {
     }
 
     /// Draws the latency of one simulated fsync.
-    pub fn sync_latency(&self, rng: &mut impl rand::Rng) -> Duration {
+    pub fn sync_latency(&self, rng: &mut impl Rng) -> Duration {
         let most = self.simulated.as_ref().map_or(0, |s| s.sync_us_max.load(Ordering::Relaxed));
         Duration::from_micros(rng.random_range(0..=most))
     }

@@ -5,9 +5,6 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use rand::rngs::OsRng;
-use rand::{Rng, TryRngCore};
-
 use super::layout::Tree;
 use super::store::Store;
 use crate::StorageError;
@@ -21,7 +18,7 @@ pub(super) struct FlushTimer {
 
 impl FlushTimer {
     pub fn new(now: Instant) -> FlushTimer {
-        FlushTimer { due: now + OsRng.unwrap_err().random_range(INTERVAL) }
+        FlushTimer { due: now + rand::random_range(INTERVAL) }
     }
 
     pub fn poll(&mut self, store: &Store, now: Instant) -> Result<(), StorageError> {

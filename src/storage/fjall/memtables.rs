@@ -6,9 +6,6 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use rand::rngs::OsRng;
-use rand::{Rng, TryRngCore};
-
 use super::layout::Tree;
 use super::tree_view::memory_bytes;
 use super::view::View;
@@ -72,7 +69,7 @@ impl MemtableLimits {
 }
 
 fn draw(typical_bytes: u64) -> u64 {
-    OsRng.unwrap_err().random_range(typical_bytes * 4 / 5..=typical_bytes * 6 / 5)
+    rand::random_range(typical_bytes * 4 / 5..=typical_bytes * 6 / 5)
 }
 
 #[cfg(test)]

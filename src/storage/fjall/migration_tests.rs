@@ -5,7 +5,7 @@ use std::fs::{self, File};
 
 use ::fjall::Database;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::migration::{Migration, Progress};
 use super::tests::{flush, open, open_separated, until};

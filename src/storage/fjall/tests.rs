@@ -6,7 +6,7 @@ use std::{fs, thread};
 
 use ::fjall::AbstractTree;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::opening::VERSION_FILE;
 use super::*;

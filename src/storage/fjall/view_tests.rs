@@ -6,7 +6,7 @@ use std::thread;
 
 use ::fjall::{AbstractTree, SeqNo};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::pacing::CompactionPacer;
 use super::tests::{flush, open_separated, until};

@@ -1,6 +1,6 @@
 //! Opens `coordination.redb`, and records its commits in the [`progress`](crate::progress) file.
 //!
-//! Redb has no call for the number of a commit, so this module reads it from the file's header (redb 4,
+//! Redb has no call for the number of a commit, so this module reads it from the file's header (redb 5,
 //! `page_store/header.rs`). A header of another format counts as no commit, and is not checked.
 
 use std::fs::File;
@@ -38,7 +38,7 @@ pub(super) fn open(path: &Path, expected: u64, progress: Progress) -> Result<Dat
     }
     let mut builder = Database::builder();
     builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
-    let opened = FileBackend::new(file).and_then(|file| builder.create_with_backend(Recording { file, progress }));
+    let opened = builder.create_with_backend(Recording { file: FileBackend::new(file), progress });
     opened.map_err(|error| StorageError::database(path, error))
 }
 
@@ -75,7 +75,7 @@ struct Recording {
 }
 
 impl StorageBackend for Recording {
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         // Read first, so that the fsync covers this header.
         let mut header = [0; HEADER_BYTES];
         let is_read = self.file.read(0, &mut header).is_ok();
@@ -89,23 +89,23 @@ impl StorageBackend for Recording {
         Ok(())
     }
 
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.file.set_len(len)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.file.write(offset, data)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 

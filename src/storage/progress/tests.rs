@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kv_core::id::{ClusterId, NodeId};
-use redb::ReadableDatabase;
+use redb::{ReadableDatabase, ReadableTable};
 use tempfile::TempDir;
 
 use super::*;

@@ -6,8 +6,6 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
 use std::sync::{LazyLock, Mutex, PoisonError};
 
-use rand::rngs::OsRng;
-use rand::{Rng, TryRngCore};
 use tokio::net::TcpSocket;
 
 /// Below the ephemeral range, so that a port stays free while its node is down.
@@ -26,7 +24,7 @@ struct Allocator {
 
 impl Allocator {
     fn new() -> Allocator {
-        let start = OsRng.unwrap_err().random_range(RANGE) / BLOCK_PORTS * BLOCK_PORTS;
+        let start = rand::random_range(RANGE) / BLOCK_PORTS * BLOCK_PORTS;
         Allocator { block: start..start, reservations: VecDeque::new() }
     }
 

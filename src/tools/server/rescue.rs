@@ -15,7 +15,7 @@ use kv_backup::losses;
 use kv_backup::manifest::Manifest;
 use kv_backup::place::Place;
 use kv_backup::rescue::Destination;
-use kv_cli_runtime::{CliError, Exit, block_on, count, note, quoted};
+use kv_cli_runtime::{CliError, Exit, block_on, count, note};
 use kv_daemon::advice::{argument, is_set_aside, set_aside_stores};
 use kv_storage::StorageError;
 use kv_storage::directory::stopped::StoppedDirectory;

@@ -74,7 +74,7 @@ pub fn apply(base: &[u8], mut delta: &[u8]) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -18,7 +18,7 @@ use kv_core::listing::Cursor;
 use kv_core::shard::{Shard, SlotRange};
 use kv_core::value::{Record, Value};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::strings::Strings;
 use super::*;

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use outcome::{MemorySample, Outcome};
+use rand::Rng;
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
 use workload::{MERGE_DATABASE, Operation, Workload};
 
 use crate::driver::{Command, run_scripts, words};
@@ -94,7 +94,7 @@ impl Collections {
                 let before = cpu_us()?;
                 let end = Instant::now() + Duration::from_millis(self.turn_ms.into());
                 let script = move |client| {
-                    let mut rng = SmallRng::from_os_rng();
+                    let mut rng = rand::make_rng::<SmallRng>();
                     let operations = std::iter::repeat_with(move || workload.commands(client, &mut rng));
                     let commands = operations.take_while(move |_| Instant::now() < end).flatten();
                     unpipelined(once(workload.select()).chain(commands))
@@ -136,7 +136,7 @@ fn unpipelined(commands: impl Iterator<Item = Command> + 'static) -> Box<dyn Ite
 
 fn write_hash(hash: u64) -> impl Iterator<Item = Command> {
     (0..MEMORY_FIELDS).step_by(FILL_BATCH as usize).map(move |start| {
-        let mut rng = SmallRng::from_os_rng();
+        let mut rng = rand::make_rng::<SmallRng>();
         let fields = (start..MEMORY_FIELDS.min(start + u64::from(FILL_BATCH))).flat_map(|field| {
             let mut value = vec![0; MEMORY_FIELD_BYTES - 8];
             rng.fill_bytes(&mut value);

@@ -1,7 +1,7 @@
 //! The commands that `kv-bench collections` measures. None of them changes the size of its collection for long.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 use crate::driver::Command;
 

@@ -1,6 +1,6 @@
 //! The requests of a measurement.
 
-use rand::Rng;
+use rand::{Rng, RngExt};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Mix {

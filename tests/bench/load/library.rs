@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use kv_client::{Client, ClientError, Put};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::{JoinHandle, spawn_local};
 
 use super::closed::Caller;

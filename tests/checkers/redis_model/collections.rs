@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use rand::Rng;
 use rand::seq::IndexedRandom;
+use rand::{Rng, RngExt};
 
 use super::streams::{self, Stream};
 use super::{Expected, Expiry, KEY, Model, bulk, integer, leaves, number, status};

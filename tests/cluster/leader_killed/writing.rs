@@ -14,7 +14,7 @@ use kv_test_support::nookeeper_recorder::Recorder;
 use kv_wire::tree::{NodeStat, TreeAnswer, TreeFailure, TreeRequest};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 /// Few znodes, so that writers conflict.

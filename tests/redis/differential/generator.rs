@@ -6,7 +6,7 @@ use std::fmt;
 
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use sha1::{Digest, Sha1};
 
 use self::transactional::INTERPRETER;

@@ -5,7 +5,7 @@ use kv_test_support::numbers::number;
 use kv_test_support::redis_server::RedisServer;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::connection::{Connection, Value};
 use super::generator::Command;

@@ -3,7 +3,7 @@
 use kv_test_support::resp::{Reply, encode};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

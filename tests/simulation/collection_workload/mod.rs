@@ -22,7 +22,7 @@ use kv_core::id::NodeId;
 use kv_core::key::Key;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::connection::Connection;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kv_core::mutants::Mutant;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::Settings;
 use super::keys::{AWAITED, MOVED, STORED, TRANSIENT};

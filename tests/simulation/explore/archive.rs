@@ -29,7 +29,7 @@ use kv_test_support::lock::lock;
 use kv_wire::history::Position;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 

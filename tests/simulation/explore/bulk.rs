@@ -22,7 +22,7 @@ use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::history::{HistoryCommand, HistoryRequest};
 use kv_wire::restore::{EncodedKey, ImportPage};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 use crate::machine::Machine;

@@ -18,7 +18,7 @@ use kv_core::key::Key;
 use kv_test_support::resp::{Reply, leaves};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Exploration;

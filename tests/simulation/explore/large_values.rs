@@ -8,7 +8,7 @@ use std::time::Duration;
 use kv_core::bucket::BucketSettings;
 use kv_test_support::resp::Reply;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::durability::KEY_PREFIX;

@@ -6,7 +6,7 @@
 use std::sync::Once;
 
 use kv_test_support::resp::Reply;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

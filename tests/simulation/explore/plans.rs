@@ -11,7 +11,7 @@ use kv_core::bucket::{BucketSettings, CollectionMode, Conflict, QuorumSize};
 use kv_test_support::numbers::number;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::durability::MERGING_DATABASE;
 use super::{Exploration, SnapshotUse, cluster_clients, databases, indexes, large_values, shared_pages, tenants};
@@ -152,7 +152,7 @@ impl Plan {
         let mut plan = Plan::of(seed);
         let count = pick(rng, &[1, 2, 3, 5, 12]);
         let faults = [&Kind::ALL[..], &TRANSIENT_FAULTS].concat();
-        plan.set_faults(&Vec::from_iter(faults.choose_multiple(rng, count).copied()));
+        plan.set_faults(&Vec::from_iter(faults.sample(rng, count).copied()));
         plan.temper.pause_max = millis(rng, 500..3000);
         plan.temper.fault_max = millis(rng, 500..4000);
         plan.operator.pause_max = millis(rng, 300..3000);
@@ -291,7 +291,7 @@ impl Plan {
             self.zones = Some(Zones { count, replication, round_trip: millis(rng, 10..30), health: Health::Unknown });
         }
         let count = pick(rng, &[0, 1, 1, 1, 1, 1, 2, 2, 3, 5]);
-        let destructive = Vec::from_iter(Kind::DESTRUCTIVE.choose_multiple(rng, count).copied());
+        let destructive = Vec::from_iter(Kind::DESTRUCTIVE.sample(rng, count).copied());
         if rng.random_ratio(1, 3) {
             self.temper.faults.extend(vec![Kind::Lonely; self.temper.faults.len()]);
         }
@@ -448,7 +448,7 @@ fn buckets(rng: &mut StdRng, replication: u8, may_lower_n: bool) -> BTreeMap<Str
         ("transactional".into(), transactional),
     ];
     let count = rng.random_range(1..=3);
-    let mut buckets = BTreeMap::from_iter(kinds.choose_multiple(rng, count).cloned());
+    let mut buckets = BTreeMap::from_iter(kinds.sample(rng, count).cloned());
     for bucket in buckets.values_mut() {
         bucket.n = (may_lower_n && rng.random_ratio(1, 4)).then(|| rng.random_range(1..=replication));
         if !bucket.transactions {

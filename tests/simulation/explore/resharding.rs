@@ -13,7 +13,7 @@ use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::resharding::{ReshardCommand, ReshardPhase, ReshardReport, ReshardRequest};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::large_values;

@@ -20,7 +20,7 @@ use kv_cli_runtime::Interrupt;
 use kv_core::bucket::Buckets;
 use kv_import::rewind::{Plan, Selection, Target};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 use crate::recorder::Recorder;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kv_test_support::resp::Reply;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use super::durability::KEY_PREFIX;

@@ -22,7 +22,7 @@ use kv_storage::memory::MemoryDisk;
 use kv_wire::tree::TreeRequest;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use kv_test_support::resp::Reply;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::durability::KEY_PREFIX;

@@ -5,7 +5,7 @@ use std::fmt;
 
 use kv_checkers::history::{Fault, What};
 use kv_test_support::lock::lock;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::{Ending, Nemesis, VOTERS};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kv_checkers::history::{Micros, What};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::{Ending, Nemesis};

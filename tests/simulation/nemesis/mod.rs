@@ -16,7 +16,7 @@ use jitter::Jitter;
 use kv_checkers::history::{Fault, What};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::cluster::SimCluster;
 use crate::hosts::{Pair, pairs, repair};

@@ -1,7 +1,7 @@
 //! Draws the one-sided and partial faults of a node's links.
 
 use kv_simulated_net::LinkFault;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

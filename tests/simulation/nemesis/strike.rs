@@ -3,7 +3,7 @@
 use kv_checkers::history::{Fault, What};
 use kv_core::id::StoreId;
 use kv_simulated_net::set_fault;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::destruction::Snapshots;
@@ -318,7 +318,7 @@ impl Nemesis {
     }
 
     fn two(&mut self, hosts: &[String]) -> Option<(String, String)> {
-        let mut chosen = hosts.choose_multiple(&mut self.rng, 2).cloned();
+        let mut chosen = hosts.sample(&mut self.rng, 2).cloned();
         Some((chosen.next()?, chosen.next()?))
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kv::client::ClientError;
 use kv_core::ring::change::Action;
 use kv_wire::change::{ChangeAnswer, ChangeRequest, NodePlanReport};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 use tokio::time::sleep;
 

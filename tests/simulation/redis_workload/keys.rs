@@ -2,7 +2,7 @@
 //! key takes over its slot. The retired key is still read.
 
 use kv_core::key::Key;
-use rand::Rng;
+use rand::{Rng, RngExt};
 
 use super::KEY_PREFIX;
 

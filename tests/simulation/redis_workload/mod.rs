@@ -19,7 +19,7 @@ use kv_checkers::linearizability::Outcome;
 use kv_checkers::redis_model::{Mix, Operation};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use self::connection::{Connection, Request};

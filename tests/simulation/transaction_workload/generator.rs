@@ -6,7 +6,7 @@
 use std::cell::Cell;
 
 use kv_checkers::history::transactions::{Element, Form, ListId, Operation, Tag};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::request::{Request, is_string};

@@ -21,7 +21,7 @@ use kv_checkers::history::transactions::{Event, Form, Operation, Outcome, Value}
 use kv_checkers::history::{ClientId, What};
 use kv_core::id::NodeId;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::connection::Connection;

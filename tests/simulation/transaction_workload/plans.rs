@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kv_checkers::history::Fault;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{Clients, Settings};
 use crate::nemesis::{Bursts, Kind, LeaderFault};

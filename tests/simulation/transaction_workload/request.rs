@@ -2,7 +2,7 @@
 
 use kv_checkers::history::transactions::{Element, Form, ListId, Operation, Outcome, Tag, Value};
 use kv_test_support::resp::Reply;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 const QUEUES: u32 = 3;

@@ -11,7 +11,7 @@ use kv_wire::dial::{DialError, dial};
 use kv_wire::frame::FrameReader;
 use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
 use kv_wire::net::Stream;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::io::{ReadHalf, WriteHalf, split};
 use tokio::sync::{mpsc, watch};

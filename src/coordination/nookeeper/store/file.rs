@@ -13,7 +13,7 @@ use std::ops::RangeBounds;
 use std::sync::{Arc, Weak};
 
 use openraft::{Entry, LogId, SnapshotMeta, Vote};
-use redb::{Database, Durability, ReadableDatabase, ReadableTable, Table, TableDefinition};
+use redb::{Database, Durability, KeyRange, ReadableDatabase, ReadableTable, Table, TableDefinition};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -122,7 +122,7 @@ impl File {
     pub fn entries(&self, range: impl RangeBounds<u64>, bytes_max: u64) -> Result<Vec<Entry<Types>>, FileError> {
         let log = self.0.begin_read()?.open_table(LOG)?;
         let (mut entries, mut bytes) = (vec![], 0);
-        for item in log.range::<u64>(range)? {
+        for item in log.range((range.start_bound(), range.end_bound()))? {
             let (index, record) = item?;
             entries.push(entry(index.value(), record.value())?);
             bytes += record.value().len() as u64;
@@ -185,8 +185,8 @@ impl Changes<'_> {
         Ok(())
     }
 
-    pub fn remove(&mut self, range: impl RangeBounds<u64>) -> Result<(), FileError> {
-        Ok(self.log.retain_in::<u64, _>(range, |_, _| false)?)
+    pub fn remove(&mut self, range: impl KeyRange<u64>) -> Result<(), FileError> {
+        Ok(self.log.retain_in(range, |_, _| false)?)
     }
 
     pub fn remove_all_but_vote(&mut self) -> Result<(), FileError> {

@@ -12,8 +12,8 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use kv_core::sync::lock;
-use rand::Rng;
-use redb::{Database, DatabaseError, StorageBackend};
+use rand::{Rng, RngExt};
+use redb::{BackendError, Database, DatabaseError, StorageBackend};
 
 use super::CACHE_BYTES;
 
@@ -184,19 +184,19 @@ impl Handle {
 }
 
 impl StorageBackend for Handle {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.contents()?.written.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let offset = position(offset)?;
         let contents = self.contents()?;
         let found = contents.written.get(offset..).and_then(|rest| rest.get(..out.len()));
-        out.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
+        out.copy_from_slice(found.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let bytes = position(len)?;
         let mut contents = self.change()?;
         contents.written.resize(bytes, 0);
@@ -204,7 +204,7 @@ impl StorageBackend for Handle {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut contents = self.change()?;
         let Contents { synced, unsynced, .. } = &mut *contents;
         for change in unsynced.drain(..) {
@@ -216,7 +216,7 @@ impl StorageBackend for Handle {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let offset = position(offset)?;
         let mut contents = self.change()?;
         put(&mut contents.written, offset, data);

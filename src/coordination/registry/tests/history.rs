@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use kv_core::ring::Ring;
 use proptest::prelude::*;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::unsure::Unsure;
 use super::*;

@@ -2,7 +2,6 @@
 
 use actix_web::http::header::CONTENT_SECURITY_POLICY;
 use actix_web::{HttpRequest, HttpResponse, web};
-use rand::{Rng, TryRngCore};
 
 use crate::auth::authenticate_if_required;
 use crate::backend::Backend;
@@ -50,7 +49,7 @@ const FILES: &[(&str, &str)] = embed![
 /// Scripts and styles need a nonce, because `'self'` would also allow every stored value.
 pub async fn page(backend: web::Data<Backend>, request: HttpRequest) -> HttpResult {
     authenticate_if_required(&request, &backend).await?;
-    let nonce = format!("{:032x}", rand::rngs::OsRng.unwrap_err().random::<u128>());
+    let nonce = format!("{:032x}", rand::random::<u128>());
     let policy = format!(
         "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; img-src 'self'; \
          connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \

@@ -10,7 +10,6 @@ use kv_core::request::Options;
 use kv_core::sort::ColdSort;
 use kv_node::redis::script_cache::sha1_hex;
 use kv_redis::browse::{KeyClient, Response};
-use rand::{Rng, TryRngCore};
 use serde::Serialize;
 use serde_json::json;
 
@@ -248,5 +247,5 @@ pub async fn change(
 }
 
 fn unique_value() -> Bytes {
-    Bytes::copy_from_slice(&rand::rngs::OsRng.unwrap_err().random::<[u8; 16]>())
+    Bytes::copy_from_slice(&rand::random::<[u8; 16]>())
 }

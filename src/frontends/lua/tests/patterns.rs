@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{Budget, Reply, run_with};
 

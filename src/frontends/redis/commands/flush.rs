@@ -19,7 +19,7 @@ use kv_resp::{Protocol, Reply};
 use kv_transactions::Transactions;
 use kv_wire::history::{FlushCommand, ORDINARY_FLUSH, OrdinaryFlush};
 use kv_wire::tree::{TreeFailure, TreeRequest};
-use rand::Rng;
+use rand::RngExt;
 
 use super::atomic::Database;
 use super::task::{Scope, Task};

@@ -13,7 +13,7 @@ use kv_core::request::Failure;
 use kv_core::shard::{SLOTS, hash_slot};
 use kv_node::runtime::env::Purpose;
 use kv_resp::Reply;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::task::{Scope, Task};

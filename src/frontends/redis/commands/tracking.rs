@@ -8,7 +8,7 @@ use kv_core::sort::ColdSort;
 use kv_resp::Reply;
 use kv_transactions::Transactions;
 use kv_transactions::state::tracking::FeedPoll;
-use rand::Rng;
+use rand::RngExt;
 
 use super::connection::find_connection;
 use super::pubsub::check_topic;

@@ -9,7 +9,7 @@ use kv_core::glob::Pattern;
 use kv_core::key::Key;
 use kv_core::version::Context;
 use kv_resp::Reply;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::entry::Entry;

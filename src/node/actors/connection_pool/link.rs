@@ -18,7 +18,7 @@ use kv_wire::handshake::{Hello, Role, Welcome};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::net::Stream;
 use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse, RepairRequest};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::io::{ReadHalf, WriteHalf, split};
 use tokio::sync::{Notify, oneshot};

@@ -11,7 +11,7 @@ use kv_coordination::watch::Watched;
 use kv_core::backoff::Backoff;
 use kv_core::id::{Epoch, Start};
 use kv_core::mutant;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::{sleep, timeout, timeout_at};
 

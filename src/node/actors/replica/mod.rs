@@ -90,7 +90,7 @@ pub(crate) use merkle::version;
 pub use merkle::{Recovered, SavedTrees};
 pub use missed::Missed;
 pub use parts::{ReapTimes, ReplicaParts};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 pub(crate) use records::page_bytes;
 pub(crate) use walk::{Budget, Visited, Walk};

@@ -14,7 +14,7 @@ use kv_core::mutant;
 use kv_wire::dial::DialError;
 use kv_wire::join::{Admission, Join, Joined};
 use kv_wire::proof::lacks_password;
-use rand::Rng;
+use rand::RngExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -291,7 +291,9 @@ impl Bootstrap {
     /// founder may have stopped.
     fn write_founding(&mut self, nookeeper: &Nookeeper) {
         let Some(cluster) = self.reception.me().cluster else { return };
-        let (nookeeper, config, mut rng) = (nookeeper.clone(), self.config.cluster.clone(), self.rng.clone());
+        let nookeeper = nookeeper.clone();
+        let config = self.config.cluster.clone();
+        let mut rng = rand::SeedableRng::fork(&mut self.rng);
         let (own, env) = ((self.config.node.id, self.start().store), self.env.clone());
         // With a saved ring, the metadata is missing only after `kv-server salvage`.
         let saved = lock(&self.home).load_ring().and_then(|content| registry::decode_membership(&content).ok());

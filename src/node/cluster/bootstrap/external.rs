@@ -14,7 +14,7 @@ use kv_core::id::ClusterId;
 use kv_core::msgpack;
 use kv_wire::handshake::Keeper;
 use kv_wire::join::{Admission, Joined, ZooKeeperAddress};
-use rand::Rng;
+use rand::RngExt;
 
 use super::join_client::JoinClient;
 use super::{Bootstrap, BootstrapError, draw, founding, lock, register};

@@ -51,7 +51,7 @@ use kv_wire::handshake::Keeper;
 use kv_wire::join::{Admission, Join};
 use kv_wire::proof::Proof;
 use kv_wire::tls::Transport;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 pub use reception::Reception;
 pub use thread::Thread;

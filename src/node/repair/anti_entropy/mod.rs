@@ -91,7 +91,7 @@ impl AntiEntropy {
     pub fn new(parts: AntiEntropyParts) -> AntiEntropy {
         let config = &parts.config.node.anti_entropy;
         let ms = Duration::from_millis;
-        let offset = rand::Rng::random(&mut parts.env.rng(0, Purpose::Verify));
+        let offset = rand::RngExt::random(&mut parts.env.rng(0, Purpose::Verify));
         AntiEntropy {
             started: now(),
             works: Works::new(Stores::new(Origin::AntiEntropy, parts.own, parts.replicas.clone())),

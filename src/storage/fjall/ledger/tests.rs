@@ -1,7 +1,7 @@
 use std::fs;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::super::batches::examples::heads;
 use super::super::journal::Journals;

@@ -2,7 +2,7 @@ use std::fs;
 use std::time::Instant;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
 use super::super::flush_timer::{FlushTimer, INTERVAL};

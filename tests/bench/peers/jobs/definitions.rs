@@ -5,7 +5,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use crate::driver::Command;

@@ -1,6 +1,6 @@
 //! Episodes for transactional buckets, in which transactions, `WATCH` and scripts use any keys of one database.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{CONNECTIONS, Class, Command, Comparison, Generator, Pipeline, dump};
 

@@ -7,7 +7,7 @@ use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::{Reply, leaves};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kv_checkers::history::What;
 use kv_core::id::NodeId;
 use kv_simulated_net::{clear_faults, set_fault};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use tokio::time::sleep;

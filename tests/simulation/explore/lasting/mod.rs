@@ -26,7 +26,7 @@ use kv_wire::group::ShardRoutes;
 use kv_wire::tree::TreeRequest;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 pub use self::clients::ask;
@@ -105,7 +105,7 @@ fn choose_majority(machines: &[Arc<Machine>], rng: &mut StdRng) -> Option<BTreeS
     let nodes = Vec::from_iter(machines.iter().map(|machine| machine.config.node.id));
     let leader = status.leader.and_then(|leader| status.voters.get(&leader)).map(|voter| NodeId(voter.node));
     let mut majority = BTreeSet::from_iter(nodes.iter().copied());
-    for node in leader.filter(|_| rng.random()).into_iter().chain(nodes.choose_multiple(rng, 2).copied()) {
+    for node in leader.filter(|_| rng.random()).into_iter().chain(nodes.sample(rng, 2).copied()) {
         let rest = &majority - &[node].into();
         if 2 * rest.len() > nodes.len() && has_most_voters(machines, &rest) {
             majority = rest;

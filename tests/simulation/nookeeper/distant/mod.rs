@@ -14,7 +14,7 @@ use kv_coordination::local::Local;
 use kv_coordination::state::State;
 use kv_test_support::lock::lock;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use session::DistantSession;
 use tokio::time::{Instant, sleep};
 

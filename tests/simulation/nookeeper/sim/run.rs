@@ -10,7 +10,7 @@ use kv_coordination::nookeeper::runtime;
 use kv_test_support::lock::lock;
 use kv_test_support::nookeeper_recorder::Recorder;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::nemesis::{Kind, Nemesis, Temper};
 use super::tally::Tally;

@@ -1,7 +1,7 @@
 //! Clients that run a leader election: each creates an ephemeral sequential node, and the lowest is the leader.
 
 use kv_coordination::tree::CreateMode;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Client, ELECTION, Held, below, has_expired, path, patiently};
 

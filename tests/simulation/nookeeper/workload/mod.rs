@@ -17,7 +17,7 @@ use kv_coordination::api::{Answer, Error, Service, Session};
 use kv_coordination::tree::{CreateMode, Path, Refusal};
 use kv_test_support::nookeeper_recorder::Recorder;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::nookeeper::recorded::Recorded;

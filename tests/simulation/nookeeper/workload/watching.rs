@@ -3,7 +3,7 @@
 use kv_coordination::api::{Error, Watch};
 use kv_coordination::tree::{Path, Refusal};
 use kv_coordination::watch::Watched;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::{Client, ELECTION, Held, NAMES, WRITTEN, below, path, patiently};

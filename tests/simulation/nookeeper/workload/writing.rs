@@ -2,7 +2,7 @@
 
 use kv_coordination::api::Error;
 use kv_coordination::tree::{CreateMode, Path};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::{Client, Held, NAMES, WRITTEN, below, has_expired, patiently};

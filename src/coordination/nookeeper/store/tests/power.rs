@@ -4,7 +4,7 @@ use kv_core::id::StoreId;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{Entry, LogId, RaftLogReader, RaftSnapshotBuilder, Vote};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::entry;
 use crate::nookeeper::store::{LogStore, Machine, SimulatedFile, open};

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use kv_core::containment;
 use kv_node::runtime::workers::Workers;
-use rand::Rng;
+use rand::RngExt;
 
 use super::runner::run;
 use crate::commands::multi::{Keyspace, MultiFunction};

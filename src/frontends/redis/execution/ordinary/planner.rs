@@ -1,6 +1,6 @@
 //! Divides a command into steps on single keys.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::many_keys;
 use super::runner::run_without_key;

@@ -8,7 +8,7 @@ use kv_core::version::{Actor, Dot, Payload, Record, Sibling};
 use kv_storage::memory::{MemoryDisk, MemoryEngine};
 use kv_storage::{Engine, Ranges, Space};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::saved::Checkpoint;
 use super::trees::TreeContents;

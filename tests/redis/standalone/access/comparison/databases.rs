@@ -2,7 +2,7 @@
 
 use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::{Reply, leaves};
-use rand::Rng;
+use rand::RngExt;
 
 use super::rules::Generator;
 use super::{CALL, CHECK, Pair, Server, Tally, whole};

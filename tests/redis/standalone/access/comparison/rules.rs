@@ -3,7 +3,7 @@
 use kv_test_support::numbers::number;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Keys and channels. Those with special characters tell a wildcard from an escaped or misplaced one.
 const NAMES: &str = r"a a1 a1 ab ab aB a:b ba b1 b1 abab c c 1 a* ? [ ] ^ - \ é";

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ending::{Ending, end};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::machine::DiskCopy;
 use super::world::World;
@@ -141,7 +141,7 @@ impl Nemesis {
                 Some(Ending::Repair(cut(sim, &[leader], &others)))
             }
             Kind::Deaf => {
-                let mut two = names.choose_multiple(&mut self.rng, 2).cloned();
+                let mut two = names.sample(&mut self.rng, 2).cloned();
                 let (from, to) = (two.next()?, two.next()?);
                 sim.partition_oneway(from.as_str(), to.as_str());
                 Some(Ending::Repair(vec![(from, to)]))
@@ -159,7 +159,7 @@ impl Nemesis {
             Kind::WipeApart => {
                 let leader = world.leader()?;
                 let followers = world.running().into_iter().filter(|one| *one != leader).collect::<Vec<_>>();
-                let mut two = followers.choose_multiple(&mut self.rng, 2).copied();
+                let mut two = followers.sample(&mut self.rng, 2).copied();
                 let (apart, lost) = (two.next()?, two.next()?);
                 self.forget_apart(sim, world, apart, lost, None)
             }
