@@ -87,12 +87,10 @@ enum Command {
     /// Measure throughput, latency, memory and recovery under overload
     Overload(overload::Overload),
     /// Compare CPU time per operation across the native, Redis and HTTP protocols
-    #[command(name = "doors", visible_alias = "protocols")]
     Protocols(protocols::Protocols),
     /// Compare CPU time per command on small and large Redis collections, and measure memory beyond the cache
     Collections(collections::Collections),
     /// Measure request latency while unauthenticated clients flood a TLS cluster with connections
-    #[command(name = "strangers", visible_alias = "unauthenticated")]
     Unauthenticated(unauthenticated::Unauthenticated),
     /// Count the instructions that the nodes execute for one request; needs valgrind
     Instructions(instructions::Instructions),
