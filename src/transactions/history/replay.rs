@@ -3,11 +3,10 @@
 //! Each batch must name its predecessor, and the result must match the digest that the leader computed. So a missing
 //! or foreign page causes an error, and never another state.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::collection::PageResult;
+use kv_core::collection::{PageError, PageResult};
 use kv_core::mutant;
 use kv_node::groups::BackupSource;
 use kv_storage::{Engine, Space, StorageError};
@@ -18,14 +17,14 @@ use super::base::{self, BaseEntries};
 use super::batches::TimedBatch;
 use crate::backup::{LostKeys, ObjectReader};
 use crate::message::decode;
+use crate::raft::replay::{CHANGE_OVERHEAD_BYTES, MissingBase, Replayer};
 use crate::raft::snapshot::Snapshot;
 use crate::raft::storage::Area;
 use crate::raft::types::Checkpoint;
-use crate::state::{Batch, Header, SKEW_MS_MAX, apply_delta, describe_damage, keys, strings};
+use crate::state::{Batch, Header, SKEW_MS_MAX, describe_damage, keys, strings};
 
 /// The changes that are collected in memory, so that a value that changes often is written once.
 const CHANGES_BYTES_MAX: usize = 32 << 20;
-const CHANGE_OVERHEAD_BYTES: usize = 96;
 const WRITE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,12 +55,8 @@ impl From<StorageError> for ReplayError {
 
 pub struct Replay {
     engine: Arc<dyn Engine>,
-    prefix: Vec<u8>,
     target: Target,
-    header: Header,
-    /// An empty value removes its key.
-    changes: BTreeMap<Bytes, Bytes>,
-    changes_bytes: usize,
+    replayer: Replayer,
     /// The batch of [`Target::BeforeFlush`], once it is reached.
     flushing: Option<Batch>,
 }
@@ -69,21 +64,14 @@ pub struct Replay {
 impl Replay {
     /// Each replay in an engine needs another `number`.
     pub fn new(engine: Arc<dyn Engine>, number: u64, target: Target) -> Replay {
-        Replay {
-            engine,
-            prefix: number.to_be_bytes().into(),
-            target,
-            header: Header::default(),
-            changes: BTreeMap::new(),
-            changes_bytes: 0,
-            flushing: None,
-        }
+        let replayer = Replayer::new(Header::default(), number.to_be_bytes().into(), MissingBase::Fail);
+        Replay { engine, target, replayer, flushing: None }
     }
 
     /// Takes [`kv_wire::history::BasePage::entries`]. Without any, the replay starts before the shard's first batch.
     pub fn add_base(&mut self, page: &Bytes) -> Result<(), ReplayError> {
         let BaseEntries { header, pairs } = decode(page).map_err(ReplayError::Inconsistent)?;
-        self.header = header;
+        self.replayer.header = header;
         Ok(self.write(strings::pairs(&pairs))?)
     }
 
@@ -92,10 +80,11 @@ impl Replay {
     pub fn add_batches(&mut self, page: &Bytes) -> Result<bool, ReplayError> {
         for TimedBatch { time_ms, batch } in decode::<Vec<TimedBatch>>(page).map_err(ReplayError::Inconsistent)? {
             let number = batch.header.batch.number;
-            if number <= self.header.batch.number {
+            let previous = self.replayer.header.batch;
+            if number <= previous.number {
                 continue;
             }
-            if batch.base != self.header.batch && !mutant!(HideArchiveGap) {
+            if batch.base != previous && !mutant!(HideArchiveGap) {
                 return Err(ReplayError::Inconsistent(format!("batch {number} does not follow the previous one")));
             }
             match self.target {
@@ -112,11 +101,7 @@ impl Replay {
                 }
                 _ => self.apply(&batch)?,
             }
-            if batch.header.namespace != self.header.namespace {
-                self.changes.retain(|key, _| !keys::is_flushed(key, batch.header.namespace));
-            }
-            self.header = batch.header;
-            if self.changes_bytes >= CHANGES_BYTES_MAX {
+            if self.replayer.changes_bytes() >= CHANGES_BYTES_MAX {
                 self.write_changes()?;
             }
         }
@@ -131,8 +116,9 @@ impl Replay {
         if let Target::BeforeFlush(flush) = self.target {
             let batch = self.flushing.take().ok_or(ReplayError::Inconsistent("the flush is missing".into()))?;
             // No header describes the state within a batch. Each record and page still has its checksum.
+            let header = Header { namespace: flush.namespace, ..self.replayer.header };
             self.apply(&batch)?;
-            self.header.namespace = flush.namespace;
+            self.replayer.header = header;
             snapshot = self.snapshot()?;
         }
         let indexes = snapshot.index_definitions().map_err(inconsistent)?.unwrap_or_default();
@@ -140,38 +126,17 @@ impl Replay {
     }
 
     fn apply(&mut self, batch: &Batch) -> Result<(), ReplayError> {
-        for (key, delta) in strings::pairs(&batch.deltas) {
-            let base = match self.changes.get(key) {
-                Some(changed) => Some(changed.clone()),
-                None => self.engine.get(Space::Meta, &[&self.prefix, key].concat())?,
-            };
-            let Some(value) = base.and_then(|base| apply_delta(&base, delta)) else {
-                let number = batch.header.batch.number;
-                return Err(ReplayError::Inconsistent(format!("batch {number} changes a value that is missing")));
-            };
-            self.change(key, value);
-        }
-        for (key, value) in batch.changes() {
-            self.change(key, Bytes::copy_from_slice(value));
-        }
-        Ok(())
-    }
-
-    fn change(&mut self, key: &[u8], value: Bytes) {
-        self.changes_bytes += value.len();
-        match self.changes.get_mut(key) {
-            Some(changed) => self.changes_bytes -= std::mem::replace(changed, value).len(),
-            None => {
-                self.changes_bytes += CHANGE_OVERHEAD_BYTES + key.len();
-                self.changes.insert(Bytes::copy_from_slice(key), value);
-            }
-        }
+        let number = batch.header.batch.number;
+        self.replayer.apply(&*self.engine, batch).map_err(|error| match error {
+            PageError::Missing => ReplayError::Inconsistent(format!("batch {number} changes a value that is missing")),
+            error => ReplayError::Scratch(describe_damage(&error)),
+        })
     }
 
     fn write_changes(&mut self) -> Result<(), StorageError> {
-        self.changes_bytes = 0;
-        let changes = std::mem::take(&mut self.changes);
-        self.write(changes.iter().map(|(key, value)| (&key[..], &value[..])))
+        let changes = self.replayer.take_changes();
+        let current = changes.iter().filter(|(key, _)| !keys::is_flushed(key, self.replayer.header.namespace));
+        self.write(current.map(|(key, value)| (&key[..], &value[..])))
     }
 
     fn write<'a>(&self, pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Result<(), StorageError> {
@@ -179,7 +144,7 @@ impl Replay {
         let mut bytes = 0;
         for (key, value) in pairs {
             let stored = (!value.is_empty()).then(|| Bytes::copy_from_slice(value));
-            batch.changes.push((Space::Meta, [&self.prefix, key].concat().into(), stored));
+            batch.changes.push((Space::Meta, [&self.replayer.prefix, key].concat().into(), stored));
             bytes += CHANGE_OVERHEAD_BYTES + key.len() + value.len();
             if bytes >= WRITE_BYTES_MAX {
                 self.engine.apply(std::mem::take(&mut batch))?;
@@ -192,8 +157,8 @@ impl Replay {
     fn snapshot(&mut self) -> Result<Snapshot, ReplayError> {
         self.write_changes()?;
         let ranges = self.engine.snapshot()?;
-        let checkpoint = Checkpoint { header: self.header, ..Checkpoint::default() };
-        Ok(Snapshot { checkpoint, map: Area { ranges, prefix: self.prefix.clone() } })
+        let checkpoint = Checkpoint { header: self.replayer.header, ..Checkpoint::default() };
+        Ok(Snapshot { checkpoint, map: Area { ranges, prefix: self.replayer.prefix.clone() } })
     }
 }
 

@@ -10,12 +10,11 @@ mod log;
 mod machine;
 mod network;
 pub mod promise;
-mod replayed;
+pub mod replay;
 pub mod rewrite;
 pub mod snapshot;
 pub mod storage;
 pub mod types;
-pub mod unapplied;
 mod yielding;
 
 use std::collections::{BTreeSet, VecDeque};

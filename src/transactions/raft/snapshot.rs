@@ -158,7 +158,7 @@ struct ReadableRanges(Box<dyn Ranges>);
 
 impl Ranges for ReadableRanges {
     fn scan(&self, space: Space, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Pairs, StorageError> {
-        self.0.scan(space, prefix, after, limit)
+        collect_pages(self, space, prefix, after, limit)
     }
 
     fn scan_page(
@@ -172,6 +172,23 @@ impl Ranges for ReadableRanges {
         page.entries.retain(|(_, value)| value != LOST_VALUE);
         Ok(page)
     }
+}
+
+/// [`Ranges::scan`] for a view that defines its pages.
+pub(super) fn collect_pages(
+    ranges: &dyn Ranges,
+    space: Space,
+    prefix: &[u8],
+    after: Option<&[u8]>,
+    limit: usize,
+) -> Result<Pairs, StorageError> {
+    let mut page = ranges.scan_page(space, prefix, after, limit)?;
+    let mut entries = page.entries;
+    while let Some(after) = page.next.filter(|_| entries.len() < limit) {
+        page = ranges.scan_page(space, prefix, Some(&after), limit - entries.len())?;
+        entries.extend(page.entries);
+    }
+    Ok(entries)
 }
 
 /// Reads a whole snapshot at a limited rate, and compares it with the digest that the leader computed.

@@ -4,9 +4,6 @@
 //! digest or lacks a page, the second one uses every entry that a file still has, including the purged ones. Those may
 //! have the only readable copy of a record.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use bytes::Bytes;
 use kv_core::collection::{PageError, PageResult};
 use kv_node::store::pages::page_error;
@@ -17,11 +14,11 @@ use serde::de::DeserializeOwned;
 
 use super::numbers_after;
 use crate::raft::Bounds;
+use crate::raft::replay::{MissingBase, Replayer};
 use crate::raft::snapshot::Snapshot;
 use crate::raft::storage::{Area, BOUNDS, CHECKPOINT, DATA, LOG, SCAN_STEP, numbered, unseal};
 use crate::raft::types::{Checkpoint, Entry};
-use crate::raft::unapplied::Overlay;
-use crate::state::{Batch, BatchId, Header, StoredRecord, apply_delta, indexes, keys, strings};
+use crate::state::{Batch, BatchId, Header, StoredRecord, indexes, keys};
 
 /// Limits the memory for the entries that a checkpoint covers.
 const HISTORY_BYTES_MAX: usize = 128 << 20;
@@ -154,48 +151,30 @@ impl StoredReplica<'_> {
         }
     }
 
-    fn area(&self, area: u64, changes: BTreeMap<Bytes, Bytes>) -> Area<Box<dyn Ranges>> {
-        let ranges = Box::new(Overlay { base: Arc::new(self.database.clone()), changes });
-        Area { ranges, prefix: self.key(&numbered(DATA, area)) }
+    fn area(&self, area: u64) -> Area<Box<dyn Ranges>> {
+        Area { ranges: Box::new(self.database.clone()), prefix: self.key(&numbered(DATA, area)) }
     }
 
-    fn replay(
-        &self,
-        log: &DamagedDatabase,
-        mut checkpoint: Checkpoint,
-        batches: &[LoggedBatch],
-    ) -> PageResult<Snapshot> {
-        let map = self.area(checkpoint.area, BTreeMap::new());
-        let mut changes = BTreeMap::<Bytes, Bytes>::new();
+    /// Reads the entries and the bases of their deltas from `from`.
+    fn replay(&self, from: &DamagedDatabase, checkpoint: Checkpoint, batches: &[LoggedBatch]) -> PageResult<Snapshot> {
+        let map = self.area(checkpoint.area);
+        // A value that is kept although it is outdated fails the digest, or its hash when it is read.
+        let mut replayer = Replayer::new(checkpoint.header, map.prefix, MissingBase::Keep);
         for logged in batches {
-            let entry: Option<Entry> = self.read(log, &numbered(LOG, logged.index))?;
-            let Some(EntryPayload::Normal(batch)) = entry.map(|entry| entry.payload) else { continue };
-            for (key, delta) in strings::pairs(&batch.deltas) {
-                let key = Bytes::from(map.key(key));
-                // The delta has the hash of its result, so it is safe to try any version as its base.
-                let mut value = changes.get(&key).and_then(|base| apply_delta(base, delta));
-                if value.is_none() {
-                    let stored = log.lookup(Space::Meta, &key).map_err(page_error)?;
-                    value = stored.and_then(|base| apply_delta(&base, delta));
-                }
-                // Otherwise the map already has a later version, or the key fails its hashes when it is read.
-                if let Some(value) = value {
-                    changes.insert(key, value);
-                }
+            let entry: Option<Entry> = self.read(from, &numbered(LOG, logged.index))?;
+            if let Some(EntryPayload::Normal(batch)) = entry.map(|entry| entry.payload) {
+                replayer.apply(from, &batch)?;
             }
-            for (key, value) in batch.changes() {
-                changes.insert(map.key(key).into(), Bytes::copy_from_slice(value));
-            }
-            checkpoint.header = batch.header;
         }
-        Ok(Snapshot { map: self.area(checkpoint.area, changes), checkpoint })
+        let checkpoint = Checkpoint { header: replayer.header, ..checkpoint };
+        Ok(Snapshot { checkpoint, map: replayer.into_map(map.ranges) })
     }
 
     /// The version, the namespace and the area of the latest readable record.
     fn latest_records(&self) -> PageResult<Option<(u64, u64, u64)>> {
         let mut latest = None;
         for area in numbers_after(self.database, &self.key(&[DATA])).map_err(page_error)? {
-            let map = self.area(area, BTreeMap::new());
+            let map = self.area(area);
             for namespace in numbers_after(self.database, &map.prefix).map_err(page_error)? {
                 latest = latest.max(Some((census(&map, namespace)?.latest_version, namespace, area)));
             }
