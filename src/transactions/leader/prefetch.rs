@@ -55,6 +55,7 @@ impl Prefetcher {
     pub async fn next(&mut self) -> Option<LeaderJob<Requester>> {
         let (job, reads) = self.jobs.next().await?;
         self.reads -= reads;
+        debug_assert!(!self.jobs.is_empty() || self.reads == 0, "`reads` must be the sum for the waiting jobs");
         Some(job)
     }
 

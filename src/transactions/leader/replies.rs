@@ -73,6 +73,10 @@ impl PendingReplies {
 
     /// Takes the executor's reads, and its open batch unless one is in flight.
     pub fn take_from(&mut self, executor: &mut Executor<Requester>) {
+        debug_assert!(
+            self.replica.machine.turn.try_lock().is_err(),
+            "the term must not end between a run and its seal"
+        );
         let proposes = self.commit.is_none() && executor.has_changes();
         // Reads that stayed in the executor would wait for the commit of its batch.
         let takes_reads =
@@ -92,7 +96,10 @@ impl PendingReplies {
                     let commit = commit(self.replica.clone(), self.publisher.clone(), batch, finished);
                     self.commit = Some(spawn_local(commit));
                 }
-                (None, finished) => self.answer_reads(finished),
+                (None, finished) => {
+                    debug_assert!(!executor.has_changes(), "an outcome must not leave without its changes");
+                    self.answer_reads(finished);
+                }
             }
         }
     }
@@ -107,7 +114,10 @@ impl PendingReplies {
             }
             Some(bytes) = self.confirmations.join_next() => bytes,
             Some(bytes) = self.dependent_reads.join_next() => bytes,
-            else => return None,
+            else => {
+                debug_assert_eq!(self.read_bytes, 0, "released reads must not count towards the limit");
+                return None;
+            }
         };
         Some(read_bytes.map(|bytes| self.read_bytes -= bytes).is_ok())
     }
@@ -216,6 +226,7 @@ fn find_holders(replica: &RaftReplica, index: u64) -> Vec<StoreId> {
 }
 
 fn release(replica: &Arc<RaftReplica>, publisher: &GroupPublisher, index: u64, finished: Vec<Finished<Requester>>) {
+    debug_assert!(index <= applied_index(replica), "a reply must not leave before its entry is applied");
     let receivers = publisher.publish(&finished);
     let mut published = 0;
     let mut waiting = vec![];

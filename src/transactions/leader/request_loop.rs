@@ -258,6 +258,7 @@ impl RequestLoop<'_> {
 
     /// Returns `false` if the term is lost. Replies come first, so that a stream of requests cannot delay them.
     async fn wait(&mut self, wake_up: WakeUp) -> bool {
+        debug_assert!(self.received.is_none() && self.prefetched.is_none(), "the next job would replace one");
         tokio::select! {
             biased;
             Some(is_leading) = self.pending.next() => return is_leading,

@@ -144,6 +144,9 @@ impl Machine {
             } else if checkpoint.applied == previous.applied {
                 return Ok(then(checkpoint));
             }
+            debug_assert!(checkpoint.applied > previous.applied, "the log before a checkpoint may be gone");
+            debug_assert_eq!(checkpoint.area, previous.area, "the changes must go to the map that they apply to");
+            debug_assert_eq!(checkpoint.header, layers.header(), "a checkpoint must describe the layer that it writes");
             (layers.freeze(), checkpoint)
         };
         let (host, namespace, area) =
@@ -215,6 +218,7 @@ impl Machine {
                 let end = stored.key(&durable.header.namespace.to_be_bytes());
                 storage.remove_range(stored.prefix, Some(end)).await?;
             } else if area != self.incoming_area.load(Ordering::Relaxed) && !is_mirror {
+                debug_assert_ne!(area, self.area(), "the map in use must not be swept");
                 storage.remove_range(stored.prefix, None).await?;
             }
             let Some(next) = area.checked_add(1) else { return Ok(()) };

@@ -22,6 +22,7 @@ const INLINE_ALLOWANCE: usize = 128 << 10;
 impl Machine {
     /// The caller must hold the `turn`. Fails after a read error that may pass.
     pub(super) async fn resolve_deltas(&self, entry: LogId, batch: &Batch) -> Result<Pairs, String> {
+        debug_assert!(self.turn.try_lock().is_err(), "the bases must not change before the batch is applied");
         let term = entry.leader_id.term;
         let results = match allowance::within(INLINE_ALLOWANCE, || self.layers.resolve_deltas(term, batch)) {
             Some(results) => results,

@@ -139,6 +139,7 @@ impl Log {
         while let Some(entry) = tail.pop_front_if(|entry| Some(entry.log_id.index) <= applied.index()) {
             *tail_bytes -= weight(&entry);
         }
+        debug_assert!(!tail.is_empty() || *tail_bytes == 0, "the size of the tail must be that of its entries");
     }
 
     pub async fn await_durable(&self, index: u64) -> Result<(), String> {
@@ -278,7 +279,8 @@ impl RaftLogStorage<Types> for Arc<Log> {
 
     async fn save_vote(&mut self, vote: &Vote) -> RaftResult<()> {
         let (_writing, mut batch) = (self.writing.lock().await, Batch::default());
-        lock(&self.state).vote = *vote;
+        let former = std::mem::replace(&mut lock(&self.state).vote, *vote);
+        debug_assert!(vote.leader_id.term >= former.leader_id.term, "the vote {vote} must not precede {former}");
         self.promise.refuse_renewals();
         // A committed vote only acknowledges the result of an election.
         if !vote.committed {
@@ -313,6 +315,10 @@ impl RaftLogStorage<Types> for Arc<Log> {
         flushed: LogFlushed<Types>,
     ) -> RaftResult<()> {
         let (writing, mut batch) = (self.writing.clone().lock_owned().await, Batch::default());
+        debug_assert!(
+            *self.unflushed.borrow() == u64::MAX || self.storage.is_closed(),
+            "`unflushed` tracks one write, so the previous one must be durable"
+        );
         let (first, is_own_batch) = {
             let State { bounds, vote, tail, tail_bytes } = &mut *lock(&self.state);
             // A follower applies its last entry after it has appended the next.
@@ -325,6 +331,14 @@ impl RaftLogStorage<Types> for Arc<Log> {
             for entry in entries {
                 self.storage.put(&mut batch, &numbered(LOG, entry.log_id.index), &entry);
                 is_own_batch &= matches!(entry.payload, EntryPayload::Normal(_));
+                debug_assert!(
+                    !is_own_batch || vote.committed && entry.log_id.leader_id.term == vote.leader_id.term,
+                    "only the leader of an entry's term may report it as flushed early"
+                );
+                debug_assert!(
+                    !is_own_batch || entry.log_id.index == bounds.last.next_index(),
+                    "the leader's entries must be consecutive, because the tail is indexed by position"
+                );
                 (bounds.last, *tail_bytes) = (Some(entry.log_id), *tail_bytes + weight(&entry));
                 tail.push_back(entry);
             }

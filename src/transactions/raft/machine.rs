@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use kv_core::sync::lock;
 use kv_storage::Batch;
 use openraft::storage::RaftStateMachine;
-use openraft::{EmptyNode, EntryPayload, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
+use openraft::{EmptyNode, EntryPayload, LogIdOptionExt, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
 use tokio::sync::{Notify, watch};
 
 use super::log::Log;
@@ -166,6 +166,7 @@ impl RaftStateMachine<Types> for Arc<Machine> {
                 observer.applied_batch(self.storage.host.group, (batch.number, batch.term, totals.digest), time_ms);
             }
             self.current.send_modify(|current| {
+                debug_assert_eq!(log_id.index, current.applied.next_index(), "each entry must apply once, in order");
                 (current.applied, current.header) = (Some(log_id), layers.header());
                 if let EntryPayload::Membership(membership) = payload {
                     current.membership = Membership::new(Some(log_id), membership);
@@ -192,6 +193,7 @@ impl RaftStateMachine<Types> for Arc<Machine> {
         data: Box<Cursor<Vec<u8>>>,
     ) -> RaftResult<()> {
         let checkpoint: Checkpoint = decode(&data.into_inner().into()).map_err(fatal)?;
+        debug_assert!(checkpoint.applied > self.applied(), "a snapshot must not take the state back");
         let _hurry = self.hurry.subscribe();
         let (_checkpointing, mut batch) = (self.checkpointing.lock().await, Batch::default());
         self.storage.put(&mut batch, CHECKPOINT, &checkpoint);

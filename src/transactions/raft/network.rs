@@ -212,6 +212,7 @@ impl Connection {
         }
         let mut reader = Reader::open(&network.machine, host.shared.transfers.clone()).await.ok()?;
         let checkpoint = Box::new(Checkpoint { area, ..reader.snapshot.checkpoint.clone() });
+        debug_assert!(checkpoint.applied >= known, "Raft will count the member as having `known`");
         let (node, keys) = (host.node_of(to.store), checkpoint.header.totals.keys);
         log::info!("bucket {}: sending a snapshot of {keys} keys to node {node}", host.name());
         let mut progress = host.node().stats.copying.begin_snapshot(checkpoint.header.totals.bytes);

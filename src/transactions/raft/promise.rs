@@ -43,6 +43,7 @@ struct State {
 
 impl State {
     fn follow(&mut self, term: u64) {
+        debug_assert!(term >= self.lease.term, "a replica must not return to the leader of an earlier term");
         self.lease = self.lease.max(LeaseId { term, number: 0 });
         self.is_following = true;
         self.inherited_until = self.inherited_until.max(self.until.take());

@@ -36,7 +36,8 @@ impl Rewrite {
         let _checkpointing = machine.checkpointing.lock().await;
         let to = machine.storage.host.random();
         machine.storage.note_new_area(to);
-        *lock(&machine.mirror) = Some(Mirror { area: to, written: None });
+        let other = lock(&machine.mirror).replace(Mirror { area: to, written: None });
+        debug_assert!(other.is_none(), "checkpoints write to one mirror, so rewrites must not overlap");
         Rewrite { machine: machine.clone(), from: machine.area(), to }
     }
 
@@ -56,7 +57,9 @@ impl Rewrite {
     pub async fn write(&self, pairs: Pairs) -> Result<(), String> {
         let _hurry = self.machine.hurry.subscribe();
         let _checkpointing = self.machine.checkpointing.lock().await;
-        let written = lock(&self.machine.mirror).as_mut().and_then(|mirror| mirror.written.take()).unwrap_or_default();
+        let written = lock(&self.machine.mirror).as_mut().and_then(|mirror| mirror.written.take());
+        debug_assert!(written.is_some(), "without `begin_range`, a range could overwrite a newer checkpoint");
+        let written = written.unwrap_or_default();
         let area = self.machine.storage.area(self.to);
         let mut batch = Batch::default();
         for (key, value) in pairs.into_iter().filter(|(key, _)| !written.contains(key)) {
@@ -87,6 +90,10 @@ impl Rewrite {
         if self.is_obsolete() {
             return Ok(());
         }
+        debug_assert!(
+            lock(&machine.mirror).as_ref().is_some_and(|mirror| mirror.area == self.to),
+            "the checkpoints since the comparison must have gone to the new area too"
+        );
         let checkpoint = Checkpoint { area: self.to, ..lock(&machine.durable).clone() };
         let mut batch = Batch::default();
         storage.put(&mut batch, CHECKPOINT, &checkpoint);

@@ -64,7 +64,9 @@ impl Layer {
 
     /// Reverts an [`insert`](Layer::insert) that returned `replaced`.
     pub fn undo(&mut self, key: HashedKey, replaced: Option<Entry>) {
-        self.bytes -= self.entries.to_mut().remove(key).map_or(0, |entry| entry.bytes());
+        let written = self.entries.to_mut().remove(key);
+        debug_assert!(written.is_some(), "a step's writes must stay in the open layer until it ends");
+        self.bytes -= written.map_or(0, |entry| entry.bytes());
         if let Some(replaced) = replaced {
             self.insert(replaced);
         } else if let Some(index) = key.bytes.first_chunk().and_then(|section| self.indexes.get_mut(section)) {

@@ -193,6 +193,7 @@ impl Layers {
 
     /// The replica must have applied an entry of `term`.
     pub fn begin_term(&mut self, term: u64) {
+        debug_assert!(!self.is_leading(term), "a second executor would not know the attempts of term {term}");
         self.end_term();
         (self.speculation.term, self.speculation.header) = (Some(term), self.header);
         self.speculation.locks = LockIndex::of_new_term();
@@ -217,6 +218,7 @@ impl Layers {
 
     /// Begins a checkpoint, and returns the changes that it must write.
     pub fn freeze(&mut self) -> Arc<EntryTable> {
+        debug_assert!(self.frozen.entries.is_empty(), "the changes of an unfinished checkpoint would be lost");
         self.frozen = std::mem::take(&mut self.committed);
         self.pins.on_freeze();
         if mutant!(CheckpointAheadOfLog) {

@@ -36,6 +36,7 @@ impl<T> Waiters<T> {
     }
 
     pub fn insert(&mut self, ticket: Ticket, job: T, interests: Vec<Interest>, kind: Kind) {
+        debug_assert!(!self.all.contains_key(&ticket), "an earlier attempt would leave its ticket in the queues");
         for Interest { key, queue } in &interests {
             self.by_key.entry(key.clone()).or_default().entry((kind, queue.clone())).or_default().insert(ticket);
         }

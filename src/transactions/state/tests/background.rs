@@ -151,6 +151,7 @@ fn cleanup_gets_a_longer_turn_after_a_slow_request() {
     bucket.run_each(1000, |index| format!("set {index} {at_ms}"));
     // Each key of a request takes 4 ms, and so does each step of cleanup.
     let stopwatch = Box::new(move || Duration::from_millis(readings.fetch_add(4, Ordering::Relaxed)));
+    bucket.term += 1;
     bucket.executor = Executor::new(bucket.term, settings_with(stopwatch), bucket.layers.clone(), 0);
     bucket.now_ms = at_ms;
     let [usual, after_slow] = [2000, 1].map(|reads| {
