@@ -4,8 +4,6 @@ use std::fs;
 use std::path::Path;
 
 const INDEX: &str = "docs/README.md";
-/// The paths that the messages of released programs name. Each points to its page.
-const REDIRECTS: [&str; 2] = ["docs/recovery.md", "docs/transactions.md"];
 
 /// Paths are relative to the repository, in which Cargo runs the tests.
 pub fn files_below(directory: &str) -> Vec<String> {
@@ -56,13 +54,13 @@ fn every_link_has_a_target() {
 fn the_index_lists_every_page() {
     assert!(links("README.md").contains(&INDEX.into()));
     let listed = Vec::from_iter(links(INDEX).iter().map(|link| format!("docs/{link}")));
-    let unlisted = pages().filter(|page| page != INDEX && !REDIRECTS.contains(&&**page) && !listed.contains(page));
+    let unlisted = pages().filter(|page| page != INDEX && !listed.contains(page));
     assert_eq!(Vec::from_iter(unlisted), [""; 0]);
 }
 
 #[test]
 fn every_page_that_a_program_names_exists() {
-    let mut named = Vec::from(REDIRECTS.map(String::from));
+    let mut named = vec![];
     for file in [files_below("src"), files_below("config")].concat() {
         let text = String::from_utf8_lossy(&fs::read(file).unwrap()).into_owned();
         let paths = text.split("docs/").skip(1).filter_map(|rest| Some(rest.split_once(".md")?.0));
