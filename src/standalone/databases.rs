@@ -20,8 +20,8 @@ use tokio::time::{sleep, timeout};
 
 pub use self::restart::undo_config_set;
 pub use self::shared::check_size;
-use super::Result;
 use super::directory::Directory;
+use super::error::Result;
 use super::options::Options;
 
 const POLL: Duration = Duration::from_millis(10);

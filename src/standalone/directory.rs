@@ -26,8 +26,16 @@ use kv_wire::tls::{Authority, Holder};
 use tempfile::{NamedTempFile, TempDir};
 use toml::toml;
 
+use super::error::{Result, in_file};
 use super::options::Options;
-use super::{Result, in_file, memory};
+
+/// The most that the defaults of [`VALUE_BOUNDS`] allow.
+const VALUE_BYTES_MAX: i64 = 64 << 20;
+/// A transaction may take a quarter of it, which must hold the largest value with its key and its command.
+const MESSAGE_BYTES_MAX: i64 = 4 * (VALUE_BYTES_MAX + (1 << 20));
+/// The keys that must not be less than the size of a value.
+const VALUE_BOUNDS: [&str; 3] =
+    ["limits.message_bytes_max", "limits.link_queue_bytes_max", "limits.disk_queue_bytes_max"];
 
 pub const STORE_RECORD: &str = "data.store.toml";
 pub const BEHAVIOR: &str = "behavior";
@@ -216,12 +224,12 @@ impl Directory {
                 coordination = { bootstrap = true }
                 nodes = [{ id = 1, address = (advertised.unwrap_or(&listen).as_str()) }]
             };
-            memory::configure_files(options, &mut node, Some(&mut cluster));
+            configure_files(options, &mut node, Some(&mut cluster));
             self.write("cluster.toml", &format!("{GENERATED}{cluster}"))?;
             node.insert("cluster".into(), "cluster.toml".into());
             node.insert("id".into(), 1.into());
         } else {
-            memory::configure_files(options, &mut node, None);
+            configure_files(options, &mut node, None);
             node.insert("join".into(), options.join.clone().into());
         }
         self.write("node.toml", &format!("{GENERATED}{node}"))
@@ -282,4 +290,19 @@ fn rename_if_exists(from: &Path, to: &Path) -> Result<()> {
 
 pub fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
+}
+
+/// The keys of the node file and of the cluster file that follow from the directives.
+fn configure_files(options: &Options, node: &mut toml::Table, cluster: Option<&mut toml::Table>) {
+    node.insert("resp".into(), toml::Table::from_iter([("databases".into(), options.memory.databases.into())]).into());
+    let mut bounds = VALUE_BOUNDS.into_iter().filter_map(|key| options.key(key));
+    if bounds.all(|bytes| bytes.parse::<i64>().is_ok_and(|bytes| bytes >= VALUE_BYTES_MAX)) {
+        let limits = toml::toml! {
+            object_bytes_max = VALUE_BYTES_MAX
+            message_bytes_max = MESSAGE_BYTES_MAX
+        };
+        node.insert("limits".into(), limits.into());
+    }
+    let Some(cluster) = cluster else { return };
+    cluster.insert("transactional_databases".into(), true.into());
 }

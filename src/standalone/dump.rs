@@ -11,13 +11,14 @@ use kv_client::Builder;
 use kv_node::NodeHandle;
 
 use super::directory::{Directory, STORE_RECORD, sync};
+use super::error::{Result, in_file};
 use super::options::Options;
 use super::persistence::aof_guard;
 use super::persistence::files::{Files, KEPT, OUTDATED, exists, unused_name, with_suffix};
 use super::persistence::load::Source;
 use super::persistence::record::{Fingerprint, KnownFile, RECORD, Record};
 use super::persistence::saver::Saver;
-use super::{Result, access, databases, in_file};
+use super::{access, databases};
 
 /// While this file exists, no Redis client has been served, so the data directory has only a part of a dump. It holds
 /// the name of the folder with the replaced store, if there is one.

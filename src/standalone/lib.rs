@@ -11,9 +11,9 @@ mod access;
 mod databases;
 mod directory;
 mod dump;
+mod error;
 mod fsync;
 mod listeners;
-mod memory;
 mod modules;
 mod node;
 mod options;
@@ -27,14 +27,14 @@ mod unmapped;
 
 use std::env;
 use std::ffi::OsString;
-use std::fmt::Display;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use kv_daemon::{EXIT_MISUSE, advice};
 use kv_redis::REDIS_VERSION;
 
 use self::directory::Directory;
+use self::error::{Result, in_file};
 use self::listeners::Listeners;
 use self::options::Options;
 use self::process::Process;
@@ -63,13 +63,6 @@ Options of KV:
   --new-disk              Start empty although the node's data is lost
 
 Exit codes: 0 after SHUTDOWN or SIGTERM, 2 for an invalid configuration, and 1 for other failures.";
-
-/// The message is complete, and says what to change.
-type Result<T> = std::result::Result<T, String>;
-
-fn in_file<E: Display>(path: &Path) -> impl Fn(E) -> String {
-    move |error| format!("{}: {error}", path.display())
-}
 
 /// The arguments for [`run`], if the program was started as `redis-server`, `valkey-server` or `kv-server redis`.
 pub fn arguments() -> Option<Vec<OsString>> {

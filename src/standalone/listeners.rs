@@ -12,8 +12,8 @@ use kv_wire::peer::RedisPorts;
 use kv_wire::tls::{ClientAuthentication, ForeignTls};
 use socket2::{Domain, SockAddr, Socket, Type};
 
+use super::error::{Result, in_file};
 use super::options::{Options, TlsOptions};
-use super::{Result, in_file};
 
 const BACKLOG: i32 = 1024;
 

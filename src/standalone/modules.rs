@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::Result;
+use super::error::Result;
 
 /// Without the prefix `lib`. Redis and Valkey can build TLS and Lua as modules.
 const BUILT_IN: &str = "bloom json redis-tls redisbloom redisearch rejson search valkey-tls valkey_bloom valkeylua";

@@ -23,12 +23,13 @@ use tokio::time::timeout;
 
 use super::directory::Directory;
 use super::dump::{self, Dump};
+use super::error::Result;
 use super::listeners::Listeners;
 use super::options::Options;
 use super::persistence::files::Files;
 use super::persistence::saver::Saver;
 use super::process::Process;
-use super::{Result, access, databases, persistence};
+use super::{access, databases, persistence};
 
 /// The node answers slowly while it builds a large collection.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,17 +1,23 @@
 //! The meaning of the directives. As in Redis, the last one of a name counts.
 
+mod access;
+mod memory;
+mod persistence;
+
 use std::collections::BTreeSet;
 use std::env;
 use std::fmt::Display;
-use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::str::FromStr;
 
+use kv_core::access::acl::Parser;
+use kv_redis::is_known_in_rules;
 use kv_transactions::state::EventFilter;
+use kv_wire::access::passwords_of;
 
+use super::error::Result;
 use super::fsync::RelaxedFsync;
-use super::syntax::{COMMAND_LINE, Directive};
-use super::{Result, access, memory, modules, persistence, unmapped};
+use super::syntax::{COMMAND_LINE, Directive, choose, file_name, number};
+use super::{modules, unmapped};
 
 /// The image that replaces that of Redis sets it, because that one is built with another default.
 const PROTECTED_MODE_DEFAULT: &str = "KV_PROTECTED_MODE_DEFAULT";
@@ -131,6 +137,10 @@ impl Options {
         self.keys.iter().rfind(|(key, _)| key == name).map(|(_, value)| value)
     }
 
+    pub fn acl_parser(&self) -> Parser {
+        self.access.settings.parser(passwords_of(self.password.as_deref()), is_known_in_rules)
+    }
+
     /// Whether a directive asks for the Cluster or Sentinel commands.
     pub fn expects_cluster(&self) -> bool {
         const KEYS: [&str; 5] = ["advertise", "cluster_commands", "cluster_mode", "master_names", "redirects"];
@@ -246,25 +256,9 @@ impl Options {
     }
 }
 
-pub fn number<N: FromStr + PartialOrd + Display>(text: &str, range: RangeInclusive<N>) -> Result<N> {
-    let number = text.parse().ok().filter(|number| range.contains(number));
-    number.ok_or_else(|| format!("expected a number from {} to {}", range.start(), range.end()))
-}
-
-pub fn choose<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T> {
-    let chosen = choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)).map(|(_, value)| *value);
-    chosen
-        .ok_or_else(|| format!("expected one of {}", Vec::from_iter(choices.iter().map(|(word, _)| *word)).join(", ")))
-}
-
 fn host_and_port(text: &str) -> Result<String> {
     match text.rsplit_once(':') {
         Some((host, port)) if !host.is_empty() && number(port, 1..=u16::MAX).is_ok() => Ok(text.into()),
         _ => Err("expected HOST:PORT, such as 127.0.0.1:8098".into()),
     }
-}
-
-pub fn file_name(text: &str) -> Result<PathBuf> {
-    let is_name = !text.contains('/') && !["", ".", ".."].contains(&text);
-    if is_name { Ok(text.into()) } else { Err("expected a name without a directory".into()) }
 }

@@ -14,8 +14,8 @@ use kv_core::id::NodeId;
 use kv_core::sync::lock;
 use libc::{STDERR_FILENO, STDIN_FILENO, STDOUT_FILENO};
 
+use super::error::{Result, in_file};
 use super::options::Options;
-use super::{Result, in_file};
 use kv_daemon::logging::{self, LogFormat};
 
 /// logrotate renames the log of Redis without a signal.

@@ -1,13 +1,15 @@
 //! Reads the directives of a `redis.conf`, of the files that it includes, and of the command line.
 
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::io::{self, Read};
+use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::{env, fs};
 
-use super::options::choose;
-use super::{Result, in_file};
+use super::error::{Result, in_file};
 
 const INCLUDE_DEPTH_MAX: usize = 16;
 pub const COMMAND_LINE: &str = "command line";
@@ -148,4 +150,20 @@ impl Reader {
         self.depth -= 1;
         Ok(())
     }
+}
+
+pub fn number<N: FromStr + PartialOrd + Display>(text: &str, range: RangeInclusive<N>) -> Result<N> {
+    let number = text.parse().ok().filter(|number| range.contains(number));
+    number.ok_or_else(|| format!("expected a number from {} to {}", range.start(), range.end()))
+}
+
+pub fn choose<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T> {
+    let chosen = choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)).map(|(_, value)| *value);
+    chosen
+        .ok_or_else(|| format!("expected one of {}", Vec::from_iter(choices.iter().map(|(word, _)| *word)).join(", ")))
+}
+
+pub fn file_name(text: &str) -> Result<PathBuf> {
+    let is_name = !text.contains('/') && !["", ".", ".."].contains(&text);
+    if is_name { Ok(text.into()) } else { Err("expected a name without a directory".into()) }
 }

@@ -24,9 +24,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::parser;
-use crate::Result;
 use crate::directory::Directory;
+use crate::error::Result;
 use crate::options::Options;
 
 const POLL: Duration = Duration::from_millis(20);
@@ -93,7 +92,7 @@ fn digest_of(user: &AclUser) -> u64 {
 
 /// Runs after the first load, and before clients are admitted.
 pub async fn configure(options: &Options, directory: &Directory, node: &NodeHandle) -> Result<()> {
-    let parser = parser(options);
+    let parser = options.acl_parser();
     let definitions = options.access.definitions(&parser)?;
     let defined = Applied::of(&definitions, &parser);
     let applied = Applied::read(directory)?;

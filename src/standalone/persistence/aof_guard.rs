@@ -8,51 +8,28 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::files::{self, Files};
+use super::files::{self, Files, GUARD_MANIFEST, GUARD_TARGET};
 use crate::directory::{Directory, sync};
-use crate::{Result, in_file};
-
-/// In the store's directory.
-const TARGET: &str = "aof-guard";
-const MANIFEST: &str = "file KV-has-newer-data.Start-kv-server-and-stop-it-with-SHUTDOWN-SAVE seq 1 type b\n";
-
-/// For a job that copies only the AOF's directory, this folder has the AOF too. With such a copy, Redis fails instead
-/// of starting empty, because it cannot create its first file under this name.
-fn folder(files: &Files) -> PathBuf {
-    let name = files.single_aof.file_name().unwrap_or_default();
-    files::with_suffix(&files.aof_directory.join(name), ".1.base.rdb")
-}
+use crate::error::{Result, in_file};
 
 fn linked_aof(files: &Files) -> PathBuf {
-    folder(files).join(files.single_aof.file_name().unwrap_or_default())
+    files.guard_folder().join(files.single_aof.file_name().unwrap_or_default())
 }
 
-/// False if another manifest was copied over it.
-pub fn is_placed(files: &Files) -> bool {
-    let is_own_link = fs::read_link(&files.manifest).is_ok_and(|target| target.ends_with(TARGET));
-    is_own_link && !fs::read(&files.manifest).is_ok_and(|text| text != MANIFEST.as_bytes())
-}
-
-/// Whether this entry of the AOF's directory belongs to the guard.
-pub fn has(files: &Files, path: &Path) -> bool {
-    path == files.manifest && is_placed(files) || path == folder(files) && path.is_dir()
-}
-
-/// The store must have all data of the files that are there.
 pub fn place(files: &Files, directory: &Directory) -> Result<()> {
     files.move_aof_parts_aside()?;
-    directory.write(TARGET, MANIFEST)?;
-    if is_placed(files) && files.manifest.exists() {
+    directory.write(GUARD_TARGET, GUARD_MANIFEST)?;
+    if files.has_guard() && files.manifest.exists() {
         return Ok(());
     }
-    let folder = folder(files);
+    let folder = files.guard_folder();
     fs::create_dir_all(&folder).map_err(in_file(&folder))?;
     let store = match directory.path.file_name() {
         Some(name) if !files.aof_directory.is_symlink() => Path::new("..").join(name),
         _ => directory.path.clone(),
     };
     remove_file(&files.manifest)?;
-    symlink(store.join(TARGET), &files.manifest).map_err(in_file(&files.manifest))?;
+    symlink(store.join(GUARD_TARGET), &files.manifest).map_err(in_file(&files.manifest))?;
     refresh(files)?;
     sync(&files.aof_directory).map_err(in_file(&files.aof_directory))?;
     files.sync()
@@ -62,7 +39,7 @@ pub fn place(files: &Files, directory: &Directory) -> Result<()> {
 pub fn refresh(files: &Files) -> Result<()> {
     let link = linked_aof(files);
     remove_file(&link)?;
-    if is_placed(files)
+    if files.has_guard()
         && files.single_aof.exists()
         && let Err(error) = fs::hard_link(&files.single_aof, &link)
     {
@@ -73,11 +50,11 @@ pub fn refresh(files: &Files) -> Result<()> {
 
 /// Call it when the single AOF has every write, and no more can follow.
 pub fn remove(files: &Files) -> Result<()> {
-    if !is_placed(files) {
+    if !files.has_guard() {
         return Ok(());
     }
     remove_file(&linked_aof(files))?;
-    _ = fs::remove_dir(folder(files));
+    _ = fs::remove_dir(files.guard_folder());
     remove_file(&files.manifest)?;
     sync(&files.aof_directory).map_err(in_file(&files.aof_directory))?;
     // This fails if the directory has other files.
@@ -88,7 +65,7 @@ pub fn remove(files: &Files) -> Result<()> {
 /// Fails if a new store would start without the AOF, although a copy of its directory is there.
 pub fn check_copy(files: &Files) -> Result<()> {
     let link = linked_aof(files);
-    if is_placed(files) && files::exists(&link)? && !files::exists(&files.single_aof)? {
+    if files.has_guard() && files::exists(&link)? && !files::exists(&files.single_aof)? {
         let single = files.single_aof.display();
         let directory = files.aof_directory.display();
         let advice = format!("To load it, move it to {single}. Otherwise move {directory} away");

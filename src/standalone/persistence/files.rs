@@ -7,11 +7,13 @@ use std::{fs, io};
 
 use kv_import::aof::manifest;
 
-use super::aof_guard;
 use crate::directory::sync;
+use crate::error::{Result, in_file};
 use crate::options::Options;
-use crate::{Result, in_file};
 
+/// In the store's directory.
+pub const GUARD_TARGET: &str = "aof-guard";
+pub const GUARD_MANIFEST: &str = "file KV-has-newer-data.Start-kv-server-and-stop-it-with-SHUTDOWN-SAVE seq 1 type b\n";
 /// For a file that KV has not written.
 pub const KEPT: &str = ".before-kv";
 /// For a file that the save points can no longer update.
@@ -52,6 +54,26 @@ impl Files {
         Ok([paths, self.aof_parts()?].concat())
     }
 
+    /// For a job that copies only the AOF's directory, this folder has the AOF too. With such a copy, Redis fails instead
+    /// of starting empty, because it cannot create its first file under this name.
+    pub fn guard_folder(&self) -> PathBuf {
+        let name = self.single_aof.file_name().unwrap_or_default();
+        with_suffix(&self.aof_directory.join(name), ".1.base.rdb")
+    }
+
+    /// Whether the manifest is that of the [guard](super::aof_guard). False if another manifest was copied over it.
+    pub fn has_guard(&self) -> bool {
+        let is_own_link = fs::read_link(&self.manifest).is_ok_and(|target| target.ends_with(GUARD_TARGET));
+        is_own_link && !fs::read(&self.manifest).is_ok_and(|text| text != GUARD_MANIFEST.as_bytes())
+    }
+
+    /// Whether this entry of the AOF's directory belongs to the guard.
+    fn is_part_of_guard(&self, path: &Path) -> bool {
+        path == self.manifest && self.has_guard() || path == self.guard_folder() && path.is_dir()
+    }
+
+    /// The store must have all data of the files that are there.
+
     /// The manifest is first. Other servers may have their files in the same directory.
     fn aof_parts(&self) -> Result<Vec<PathBuf>> {
         if !exists(&self.aof_directory)? {
@@ -66,14 +88,14 @@ impl Files {
                 parts.push(entry.path());
             }
         }
-        parts.retain(|path| !aof_guard::has(self, path));
+        parts.retain(|path| !self.is_part_of_guard(path));
         parts.sort_by_key(|path| *path != self.manifest);
         Ok(parts)
     }
 
     /// The files with the data of the AOF, in order.
     pub fn aof_to_load(&self) -> Result<Vec<PathBuf>> {
-        if aof_guard::is_placed(self) || !exists(&self.manifest)? {
+        if self.has_guard() || !exists(&self.manifest)? {
             if exists(&self.single_aof)? {
                 return Ok(vec![self.single_aof.clone()]);
             }

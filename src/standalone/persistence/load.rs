@@ -26,12 +26,13 @@ use kv_transactions::{Group, Transactions};
 use tokio::sync::{mpsc, oneshot};
 
 use super::files::Files;
-use super::on_thread;
 use super::record::{Fingerprint, KnownFile, Record};
 use super::saver::Saver;
+use super::thread::on_thread;
+use crate::databases;
 use crate::directory::Directory;
+use crate::error::{Result, in_file};
 use crate::options::Options;
-use crate::{Result, databases, in_file};
 
 const INCOMPLETE: &str = "it was not loaded completely";
 const KEY_ADVICE: &str = "delete or rename the key in Redis, and then send it SAVE or, for an AOF, BGREWRITEAOF";

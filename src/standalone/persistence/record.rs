@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::lineage::Lineage;
 use crate::directory::{BEHAVIOR, Directory};
-use crate::{Result, in_file};
+use crate::error::{Result, in_file};
 
 pub const RECORD: &str = "dumps.json";
 

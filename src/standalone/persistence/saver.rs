@@ -18,11 +18,11 @@ use tokio::time::{sleep, timeout};
 use super::aof_guard;
 use super::files::Files;
 use super::lineage::Lineage;
-use super::on_thread;
 use super::output::Pace;
+use super::thread::on_thread;
 use super::writer::{Request, Targets, Writer};
-use crate::Result;
 use crate::directory::Directory;
+use crate::error::Result;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a save is this many times its duration, so that periodic saves take a twentieth of the time.

@@ -22,7 +22,7 @@ use super::lineage::Lineage;
 use super::output::{self, Output, Pace, copy};
 use super::record::{Fingerprint, KnownFile, Record};
 use crate::directory::Directory;
-use crate::{Result, in_file};
+use crate::error::{Result, in_file};
 
 /// The files that a save replaces.
 #[derive(Clone, Copy)]
