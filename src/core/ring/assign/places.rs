@@ -5,12 +5,14 @@
 //! fill the vacancies. Only if the list gets shorter do the remaining ones move up, in order.
 
 use super::super::super::id::{Partition, StoreId};
-use super::super::Member;
 use super::super::rendezvous::rank;
+use super::super::{Member, are_distinct};
 use crate::sort::ColdSort;
 
 /// Orders `owners` (distinct indices into `members`), given the `previous` primaries.
 pub(super) fn seat(partition: Partition, owners: &[u16], previous: &[StoreId], members: &[Member]) -> Vec<StoreId> {
+    debug_assert!(are_distinct(owners), "a store that is a primary twice would count twice in a quorum");
+    debug_assert!(owners.iter().all(|&i| members[i as usize].weight > 0), "a member without weight holds nothing");
     let mut newcomers: Vec<&Member> = owners.iter().map(|&i| &members[i as usize]).collect();
     let mut places: Vec<Option<&Member>> = vec![None; owners.len()];
     let compact = previous.len() > owners.len();
@@ -36,6 +38,7 @@ pub(super) fn seat(partition: Partition, owners: &[u16], previous: &[StoreId], m
         });
         places[place] = best.map(|i| newcomers.remove(i));
     }
+    debug_assert!(newcomers.is_empty(), "every new primary has found a vacant position");
     places.into_iter().flatten().map(|m| m.store).collect()
 }
 

@@ -72,7 +72,37 @@ pub fn advance(slices: &[Slice], target: &Target, facts: &Facts, epoch: Epoch, w
             }
         }
     }
+    if cfg!(debug_assertions) {
+        for (before, after) in slices.iter().zip(&next) {
+            assert_one_phase_at_most(before, after, epoch);
+        }
+    }
+    debug_assert!(
+        slots.taken.iter().filter(|(_, taken)| **taken > 0).eq(&Slots::taken(&next, window).taken),
+        "the window counts exactly the pending partitions"
+    );
     (!steps.is_empty()).then_some(Advance { slices: next, steps })
+}
+
+/// Quorums of consecutive rings overlap only if a partition skips no phase, and if requests can tell its phases apart.
+fn assert_one_phase_at_most(before: &Slice, after: &Slice, epoch: Epoch) {
+    if before.owners == after.owners && before.motion == after.motion {
+        return;
+    }
+    debug_assert_eq!(after.since, epoch, "a new phase has the epoch of its ring");
+    match (&before.motion, &after.motion) {
+        (Some(Motion::Pending(new)), Some(Motion::Switched(old))) => {
+            debug_assert!(after.owners == *new && before.owners == *old, "a switch keeps both sets of primaries");
+        }
+        (None | Some(Motion::Pending(_)), Some(Motion::Pending(new))) => {
+            debug_assert_eq!(after.owners, before.owners, "reads stay with the old primaries until the switch");
+            debug_assert!(new.iter().all(|store| !after.draining.contains(store)), "a draining store receives no copy");
+        }
+        (_, motion) => {
+            debug_assert!(motion.is_none(), "a partition skips a phase: {before:?} becomes {after:?}");
+            debug_assert_eq!(after.owners, before.owners, "only a switch changes the primaries that serve reads");
+        }
+    }
 }
 
 /// Whether a transfer can start: every target store is a member and is not draining this partition.

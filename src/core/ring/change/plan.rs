@@ -128,6 +128,11 @@ fn zones(parties: &[Party], owners: &[Vec<StoreId>]) -> u8 {
 }
 
 fn nodes(situation: &Situation, parties: &[Party], owners: &[Vec<StoreId>]) -> Vec<NodePlan> {
+    debug_assert!(
+        situation.parties.iter().map(|party| party.store).eq(parties.iter().map(|party| party.store)),
+        "actions neither add, remove nor reorder members"
+    );
+    debug_assert_eq!(owners.len(), situation.owners.len(), "a plan keeps the number of partitions");
     let mut plans: BTreeMap<(NodeId, StoreId), NodePlan> = BTreeMap::new();
     let mut keys: BTreeMap<StoreId, (NodeId, StoreId)> = BTreeMap::new();
     for (before, after) in situation.parties.iter().zip(parties) {

@@ -157,11 +157,16 @@ impl BallotCeiling {
             turn.batch.put(Space::Meta, key, Bytes::copy_from_slice(&ceiling.to_be_bytes()));
             self.pending = Some((turn.ticket, ceiling));
         }
+        debug_assert!(
+            ballot <= self.durable || self.pending.is_some_and(|(_, ceiling)| ballot <= ceiling),
+            "a restart would forget a ballot above the ceiling"
+        );
         self.pending.filter(|_| ballot > self.durable).map(|(ticket, _)| ticket)
     }
 
     fn on_flushed(&mut self, flushed: Ticket, is_durable: bool) {
         if let Some((_, ceiling)) = self.pending.take_if(|(ticket, _)| *ticket <= flushed).filter(|_| is_durable) {
+            debug_assert!(ceiling > self.durable, "the ballot ceiling only rises");
             self.durable = ceiling;
         }
     }

@@ -208,7 +208,8 @@ impl KeyCache {
             self.entries.len() - 1
         });
         self.entries[slot] = Some(entry);
-        self.slots[shard(&stored)].insert(stored, slot);
+        let replaced = self.slots[shard(&stored)].insert(stored, slot);
+        debug_assert!(replaced.is_none(), "a second entry of a key would hide its writes in flight");
         if bytes > self.bytes_max / 2 {
             self.oversized = Some(slot);
         }
@@ -346,6 +347,10 @@ impl KeyCache {
 
     /// Registers a write as in flight. Writes of one key under one ticket collapse into the last.
     pub fn write(&mut self, ticket: Ticket, slot: CacheIndex, cached: CachedRecord) {
+        debug_assert!(
+            self.writes.back().is_none_or(|last| last.ticket <= ticket),
+            "writes are queued in the order of their batches"
+        );
         let (first, next) = (self.first, self.first + self.writes.len() as u64);
         let newest = self.entry(slot).newest.map(|number| (number - first) as usize);
         match newest.map(|index| &mut self.writes[index]).filter(|write| write.ticket == ticket) {
@@ -389,6 +394,10 @@ impl KeyCache {
         while let Some(InFlight { slot, cached, .. }) = self.writes.pop_front_if(|write| write.ticket <= ticket) {
             let number = self.first;
             self.first += 1;
+            debug_assert!(
+                self.entries[slot].as_ref().is_some_and(|entry| entry.newest.is_some()),
+                "an entry stays pinned until its last write has settled"
+            );
             let Some(entry) = &mut self.entries[slot] else { continue };
             entry.newest.take_if(|newest| *newest == number);
             each(slot, entry, cached, &mut self.bytes);

@@ -37,6 +37,11 @@ impl CommitQueue {
         !self.batch.changes.is_empty() && !std::mem::replace(&mut self.is_submit_scheduled, true)
     }
 
+    /// Whether the next batch has no changes yet.
+    pub fn is_empty(&self) -> bool {
+        self.batch.changes.is_empty()
+    }
+
     /// Closes the next batch for submission, unless it is empty and may not be.
     pub fn take_batch(&mut self, may_be_empty: bool) -> Option<(Ticket, Batch)> {
         self.is_submit_scheduled = false;
@@ -48,11 +53,17 @@ impl CommitQueue {
 
     /// Holds back replies until `ticket` has been flushed.
     pub fn defer(&mut self, ticket: Ticket, sink: &Arc<dyn ReplicaSink>, answers: Vec<ToCoordinator>) {
+        debug_assert!(
+            self.waiters.flushed < ticket && ticket <= self.next_ticket(),
+            "a reply waits for batch {ticket}, which is neither in flight nor the next one"
+        );
         self.replies.entry(ticket).or_default().push((sink.clone(), answers));
     }
 
     /// Records that every batch up to `ticket` is durable or has failed, and returns the replies that waited for them.
     pub fn on_flushed(&mut self, ticket: Ticket) -> impl Iterator<Item = Replies> + use<> {
+        debug_assert_eq!(ticket, self.waiters.flushed + 1, "the disk writer reports each batch once, in order");
+        debug_assert!(ticket <= self.submitted, "batch {ticket} is reported, but was never submitted");
         self.waiters.flushed(ticket);
         let later = self.replies.split_off(&(ticket + 1));
         std::mem::replace(&mut self.replies, later).into_values().flatten()

@@ -76,6 +76,7 @@ impl Copies {
 
     /// Makes the key's writes wait, and reserves `bytes` for the copy.
     pub fn begin(&mut self, key: Key, bytes: usize, limits: &NodeLimits) -> Check {
+        debug_assert!(!self.is_running(&key), "a second copy of a key would drop the requests that wait for the first");
         self.reserve(bytes, limits).map(|()| _ = self.waiting.insert(key, VecDeque::new()))
     }
 
@@ -85,6 +86,7 @@ impl Copies {
 
     /// Returns the requests that have waited.
     pub fn end(&mut self, key: &Key, bytes: usize) -> VecDeque<WaitingRequest> {
+        debug_assert!(self.is_running(key), "a key's writes wait until its copy has ended");
         let requests = self.waiting.remove(key).unwrap_or_default();
         self.requests -= 1 + requests.len();
         self.bytes -= bytes + requests.iter().map(|(_, request)| payload_bytes(&request.question)).sum::<usize>();

@@ -126,6 +126,7 @@ impl HeldRequests {
 
     pub fn on_sync_ended(&mut self, key: &Key, source: StoreId, seen: &Context) -> Settled {
         let mut sources = self.behind.remove(key).unwrap_or_default();
+        debug_assert!(sources.contains_key(&source), "an entry exists for as long as its sync runs");
         let Waiters { writes: waiting, mut copies, covered } = sources.remove(&source).unwrap_or_default();
         let (mut next, mut writes) = (Waiters { copies: copies.split_off(covered.1), ..Waiters::default() }, vec![]);
         for (position, (needed, request)) in waiting.into_iter().enumerate() {

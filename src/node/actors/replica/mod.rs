@@ -256,7 +256,12 @@ impl Replica {
                 Err(error) => immediate.push(ToCoordinator::Failed { id, error }),
             }
         }
+        debug_assert_eq!(turn.ticket, self.commits.next_ticket(), "no batch is submitted in the middle of a turn");
         if !deferred.is_empty() {
+            debug_assert!(
+                !turn.batch.changes.is_empty() || !self.commits.is_empty(),
+                "a reply waits for an empty batch, which is never submitted"
+            );
             self.commits.defer(turn.ticket, &sink, deferred);
         }
         if let Some(redis) = self.redis.as_ref().filter(|_| !turn.batch.changes.is_empty()) {

@@ -82,6 +82,10 @@ impl PageWriter {
     }
 
     pub fn write(&mut self, turn: &mut Turn, PageChanges { key, plan }: PageChanges) {
+        debug_assert!(
+            self.staged.back().is_none_or(|(last, _)| *last <= turn.ticket),
+            "pages are staged in the order of their batches"
+        );
         if self.last_dependent.replace(turn.ticket).is_none() && self.chain.is_broken() {
             self.chain = Chain::default();
         }

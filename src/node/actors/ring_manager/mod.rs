@@ -116,7 +116,9 @@ impl RingManager {
                 if epoch == published && ring.load().buckets == buckets {
                     return Ok(());
                 }
-                ring.store(make()?.into());
+                let view = make()?;
+                debug_assert!(view.ring.epoch >= published, "readers rely on epochs that never fall");
+                ring.store(view.into());
                 self.followers.iter().for_each(Follower::tell);
             }
         }
@@ -151,6 +153,7 @@ impl Handler<Adopt> for RingManager {
     type Result = ResponseFuture<()>;
 
     fn handle(&mut self, _: Adopt, _: &mut Context<Self>) -> ResponseFuture<()> {
+        debug_assert!(matches!(self.published, RingSlot::Filled(_)), "a ring is published before it is adopted");
         let (mut coordinators, mut replicas) = (vec![], vec![]);
         for follower in &self.followers {
             match follower {
@@ -159,6 +162,10 @@ impl Handler<Adopt> for RingManager {
                 Follower::Replica(_, replica) => replicas.push(replica.clone()),
             }
         }
+        debug_assert!(
+            coordinators.len() <= replicas.len(),
+            "the replicas follow the ring before the coordinators, whose writes would otherwise not be waited for"
+        );
         Box::pin(async move {
             // An actor that does not reply has stopped, along with its operations. Send to all before awaiting any.
             let rebased: Vec<_> = coordinators.iter().map(|coordinator| coordinator.send(RingChanged)).collect();

@@ -155,6 +155,10 @@ impl ChangeLog {
     }
 
     fn advance_round(&mut self, batch: &mut Batch, trees: &mut Trees, mut bytes_left: usize) {
+        debug_assert!(
+            self.first <= self.round && self.round <= self.durable,
+            "a round truncates the log only up to a position that its checkpoints include"
+        );
         let distance = self.round_bytes.unwrap_or_else(|| ROUND_BYTES_MIN.max(ROUND_FACTOR * trees.bytes() as u64));
         if self.round == self.first && self.durable >= self.round + distance {
             self.round = self.durable;
@@ -177,6 +181,7 @@ impl ChangeLog {
 
     pub fn on_flushed(&mut self, ticket: Ticket) {
         while let Some((_, end)) = self.in_flight.pop_front_if(|(submitted, _)| *submitted <= ticket) {
+            debug_assert!(end >= self.durable, "the durable position of the change log only rises");
             self.durable = end;
         }
     }

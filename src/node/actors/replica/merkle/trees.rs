@@ -186,6 +186,7 @@ impl Trees {
         let mut due = std::iter::from_fn(|| self.unsaved.pop_first());
         let partition = due.find(|partition| !self.trees[partition].has_gap)?;
         let tree = self.trees.get_mut(&partition)?;
+        debug_assert!(matches!(tree.coverage, Coverage::Complete), "a checkpoint must cover its whole partition");
         tree.is_changed = false;
         Some((partition, &tree.contents))
     }

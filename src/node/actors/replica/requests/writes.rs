@@ -68,6 +68,10 @@ impl Replica {
                 return Ok(Reply::None);
             }
         };
+        debug_assert!(
+            minted.dot.actor.incarnation == self.life.incarnation() || mutant!(ContinueForeignMark),
+            "an actor of an earlier incarnation may have used this dot for a write that was lost here"
+        );
         let mut delta = None;
         if let Some(old) = &old {
             if checks_space {
