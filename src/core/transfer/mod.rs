@@ -44,5 +44,4 @@ pub use pace::Pace;
 pub use share::{Haste, Share};
 pub use sources::{Condition, Sources, arrival_place, has_arrived, sources};
 pub use turn::{Candidate, turn};
-pub use work::KeyLookup as Known;
 pub use work::{Ask, Holding, KeyLookup, Objects, Versions, Whom, Work, WorkAnswer, WorkStep};

@@ -269,11 +269,7 @@ struct ViewListeners {
 }
 
 impl Listener for ViewListeners {
-    fn seen(&self, view: &Arc<View>) {
-        self.seen_with_overrides(view, RateLimits::default(), Cordons::default());
-    }
-
-    fn seen_with_overrides(&self, view: &Arc<View>, limits: RateLimits, cordons: Cordons) {
+    fn seen(&self, view: &Arc<View>, limits: RateLimits, cordons: Cordons) {
         self.reception.learn(view.stores.clone());
         if let Some(nookeeper) = &self.nookeeper {
             nookeeper.set_roster(view.roster());

@@ -59,12 +59,7 @@ pub trait LastKnown: Send + Sync {
 /// Receives the watcher's events. Called on an event loop, so it must not block.
 pub trait Listener: Send + Sync {
     /// Called after each read of the registry. The ring in `view` is already published.
-    fn seen(&self, view: &Arc<View>);
-
-    /// Called instead of `seen`.
-    fn seen_with_overrides(&self, view: &Arc<View>, _limits: RateLimits, _cordons: Cordons) {
-        self.seen(view);
-    }
+    fn seen(&self, view: &Arc<View>, limits: RateLimits, cordons: Cordons);
 
     /// Called after new users are published. Resolves once they also apply to the requests in progress.
     fn users_changed(&self) -> BoxFuture<'static, ()> {

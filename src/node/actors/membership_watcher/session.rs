@@ -256,7 +256,7 @@ impl Watcher {
                 }
                 self.compared = true;
             }
-            parts.listener.seen_with_overrides(&view, limits, cordons);
+            parts.listener.seen(&view, limits, cordons);
             if self.adopted != Some(epoch) && !mutant!(AcknowledgeWithWritesInFlight) {
                 let patience = session.timeout();
                 let adopted = timeout(patience, parts.ring_manager.send(Adopt)).await;

@@ -85,7 +85,6 @@ use kv_core::version::mint::Life;
 use kv_core::yielding::{self, PAUSE, STEP, Shown};
 use kv_storage::Batch;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
-pub use merkle::SavedTrees as KeptTrees;
 pub(crate) use merkle::version;
 pub use merkle::{Recovered, SavedTrees};
 pub use missed::Missed;

@@ -73,16 +73,10 @@ pub struct AgendaInputs<'a> {
     pub found: &'a BTreeSet<Partition>,
 }
 
-pub use AgendaInputs as Known;
-
 impl Agenda {
-    pub fn of(ring: &Ring, inputs: &AgendaInputs) -> Agenda {
-        Agenda::with_partial(ring, inputs, &BTreeSet::new(), &BTreeSet::new())
-    }
-
     /// `partial` are the transfers that have copied all that their source can read, which is not all that it had.
     /// `replica_counts` are the values of `n` that ordinary buckets set.
-    pub(super) fn with_partial(
+    pub fn of(
         ring: &Ring,
         inputs: &AgendaInputs,
         partial: &BTreeSet<TransferId>,
@@ -266,6 +260,8 @@ mod tests {
         Agenda::of(
             &ring(&slices()),
             &AgendaInputs { own: StoreId(4), presence, done: &done, begun: &begun, found: &found },
+            &[].into(),
+            &[].into(),
         )
     }
 
@@ -309,9 +305,9 @@ mod tests {
         let done = &BTreeMap::from([((Partition(1), SINCE), [1, 2].map(StoreId).into())]);
         let inputs = AgendaInputs { own: StoreId(4), presence: Some(&all), done, begun: &[].into(), found: &[].into() };
         let partial = [TransferId { partition: Partition(1), since: SINCE, source: StoreId(0) }].into();
-        assert_eq!(*state(&Agenda::with_partial(&ring, &inputs, &partial, &[2].into())), ArrivalState::Complete);
+        assert_eq!(*state(&Agenda::of(&ring, &inputs, &partial, &[2].into())), ArrivalState::Complete);
         let waits = ArrivalState::Waits(unreadable_range(&ring, StoreId(0)));
-        assert_eq!(*state(&Agenda::with_partial(&ring, &inputs, &partial, &[1].into())), waits);
+        assert_eq!(*state(&Agenda::of(&ring, &inputs, &partial, &[1].into())), waits);
     }
 
     #[test]
@@ -323,7 +319,7 @@ mod tests {
         let inputs = AgendaInputs { own: StoreId(4), presence: Some(&all), done, begun: &[].into(), found: &[].into() };
         let partial =
             [0, 1].map(|source| TransferId { partition: Partition(1), since: SINCE, source: StoreId(source) });
-        let agenda = Agenda::with_partial(&ring, &inputs, &partial.into(), &[1, 2].into());
+        let agenda = Agenda::of(&ring, &inputs, &partial.into(), &[1, 2].into());
         assert_eq!(*state(&agenda), ArrivalState::Waits(unreadable_range(&ring, StoreId(1))));
     }
 
@@ -363,7 +359,7 @@ mod tests {
             let (presence, none) = (presence(live), BTreeSet::new());
             let (done, begun, found) = (&BTreeMap::new(), &BTreeSet::new(), &none);
             let inputs = AgendaInputs { own: StoreId(4), presence: Some(&presence), done, begun, found };
-            Agenda::of(&ring, &inputs).draining[&(Partition(2), SINCE)].down.clone()
+            Agenda::of(&ring, &inputs, &[].into(), &[].into()).draining[&(Partition(2), SINCE)].down.clone()
         };
         let one_down = [(0, 5), (2, 5), (4, 5)];
         assert_eq!(down(StandIn::Last, &one_down), BTreeSet::from([StoreId(1)]));

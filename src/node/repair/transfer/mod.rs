@@ -160,7 +160,7 @@ impl Mover {
         });
         let begun = begun.chain(self.done.keys().copied()).collect();
         let ordinary = view.buckets.configured().values().filter(|bucket| !bucket.transactions);
-        self.agenda = Agenda::with_partial(
+        self.agenda = Agenda::of(
             &view.ring,
             &agenda::AgendaInputs {
                 own: self.parts.own,

@@ -26,7 +26,6 @@ use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse, RepairReq
 use kv_wire::restore::PAGE_OBJECTS_MAX;
 pub use lookup::StoreLookup;
 pub use task::{AsWork, Id, Task};
-pub use {flight::Response as Came, lookup::StoreLookup as LookedUp};
 
 use self::flight::Flight;
 use crate::actors::replica::messages::OwnQuestion;

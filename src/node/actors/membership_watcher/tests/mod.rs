@@ -63,7 +63,7 @@ impl LastKnown for Notes {
 }
 
 impl Listener for Notes {
-    fn seen(&self, view: &Arc<View>) {
+    fn seen(&self, view: &Arc<View>, _: RateLimits, _: Cordons) {
         *self.seen.lock().unwrap() = Some(view.clone());
         *self.readings.lock().unwrap() += 1;
     }
