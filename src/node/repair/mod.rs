@@ -1,7 +1,9 @@
 //! Background work that restores and moves the replicas of keys.
 //!
 //! [`handoff`] delivers hints, [`anti_entropy`] repairs replicas, and [`reap`] purges tombstones. [`transfer`] and
-//! [`drain`] move the data of a rebalance. [`work`] executes the steps of transfers and repairs.
+//! [`drain`] move the data of a rebalance. [`work`] executes the steps of transfers and repairs: one at a
+//! time, each for one partition and one store. Handoff does not use it, because a page of hints spans partitions and
+//! recipients, each hint succeeds alone, and another zone gets many pages at once.
 
 pub mod anti_entropy;
 pub mod drain;

@@ -83,7 +83,6 @@ pub struct AntiEntropy {
     reported: (BTreeSet<Partition>, Duration),
     /// Whether a `LookAgain` is already queued.
     looks_soon: bool,
-    alarm: Option<SpawnHandle>,
 }
 
 impl AntiEntropy {
@@ -104,7 +103,6 @@ impl AntiEntropy {
             ticket: 0,
             reported: (BTreeSet::new(), Duration::ZERO),
             looks_soon: false,
-            alarm: None,
             parts,
         }
     }

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use kv_core::anti_entropy::{Cause, Due, Exchange, Exchanged, PairId};
-use kv_core::transfer::Whom;
 
 use super::AntiEntropy;
 use super::job::{ExchangeId, Job, Scope};
 use super::push::PushLookup;
-use crate::repair::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Task, Terms, weight};
+use crate::repair::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Task, Terms, node_name, weight};
 use crate::stats::Counter;
 
 /// Bytes of objects per request.
@@ -27,7 +26,10 @@ impl AntiEntropy {
             self.step(id, ctx);
             wait = self.throttle.wait(self.clock());
         }
-        self.set_alarm(wait, ctx);
+        self.works.set_alarm(self.clock(), wait, ctx, |this, ctx| {
+            let landed = this.works.on_alarm(this.clock());
+            this.landed(landed, ctx);
+        });
     }
 
     fn begin(&mut self, at_once_max: usize) {
@@ -45,21 +47,6 @@ impl AntiEntropy {
         let bucket = asked.and_then(|run| run.bucket.clone());
         let scope = if bucket.is_some() { Scope::Bucket } else { Scope::Partition };
         Some(Job { exchange: Box::new(Exchange::new(due.id.1, due.pair.place, bucket)), due, scope })
-    }
-
-    fn set_alarm(&mut self, throttle: Duration, ctx: &mut Context<Self>) {
-        if let Some(alarm) = self.alarm.take() {
-            ctx.cancel_future(alarm);
-        }
-        let now = self.clock();
-        let paced = (!throttle.is_zero()).then_some(now + throttle);
-        if let Some(next) = self.works.wakes_at(now).into_iter().chain(paced).min() {
-            self.alarm = Some(ctx.run_later(next.saturating_sub(now), |this, ctx| {
-                this.alarm = None;
-                let landed = this.works.give_up(this.clock());
-                this.landed(landed, ctx);
-            }));
-        }
     }
 
     fn patience(&self) -> Duration {
@@ -99,10 +86,7 @@ impl AntiEntropy {
     fn on_step_finished(&mut self, landed: Landed<ExchangeId>) {
         let (Landed { task: id, whom, outcome, .. }, clock) = (landed, self.clock());
         let view = self.parts.ring.load_full();
-        let who = match whom {
-            Whom::Own => "this node".to_string(),
-            Whom::Peer(store) => format!("node {}", view.ring.node_of(store)),
-        };
+        let who = node_name(whom, &view.ring);
         let busy = self.busy_percent();
         let Some(task) = self.works.tasks.get_mut(&id) else { return };
         match outcome {

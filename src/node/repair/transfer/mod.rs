@@ -107,7 +107,6 @@ pub struct Mover {
     last_full_report: Duration,
     /// Whether a `LookAgain` is already queued.
     looks_soon: bool,
-    alarm: Option<SpawnHandle>,
 }
 
 impl Mover {
@@ -138,7 +137,6 @@ impl Mover {
             reported: BTreeSet::new(),
             last_full_report: Duration::ZERO,
             looks_soon: false,
-            alarm: None,
         })
     }
 

@@ -10,7 +10,7 @@ use kv_wire::message::ReplicaError;
 use super::Mover;
 use super::task::{Job, TaskId};
 use crate::actors::replica::messages::OwnQuestion;
-use crate::repair::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Terms, weight};
+use crate::repair::work::{AsWork, Landed, Outcome, Stepped, StoreLookup, Terms, node_name, weight};
 use crate::stats::Counter;
 
 /// A snapshot of a task's progress, for updating the metrics.
@@ -46,28 +46,16 @@ impl Mover {
             self.step(id, ctx);
             wait = self.wait();
         }
-        self.set_alarm(wait, ctx);
+        self.works.set_alarm(self.clock(), wait, ctx, |this, ctx| {
+            let landed = this.works.on_alarm(this.clock());
+            this.landed(landed, ctx);
+        });
     }
 
     /// How long the rate limit and the time share forbid starting a step.
     fn wait(&mut self) -> Duration {
         let clock = self.clock();
         self.pace.wait(clock).max(self.share.wait(clock))
-    }
-
-    fn set_alarm(&mut self, pace: Duration, ctx: &mut Context<Self>) {
-        if let Some(alarm) = self.alarm.take() {
-            ctx.cancel_future(alarm);
-        }
-        let now = self.clock();
-        let paced = (!pace.is_zero()).then_some(now + pace);
-        if let Some(next) = self.works.wakes_at(now).into_iter().chain(paced).min() {
-            self.alarm = Some(ctx.run_later(next.saturating_sub(now), |this, ctx| {
-                this.alarm = None;
-                let landed = this.works.give_up(this.clock());
-                this.landed(landed, ctx);
-            }));
-        }
     }
 
     fn step(&mut self, id: TaskId, ctx: &mut Context<Self>) {
@@ -122,10 +110,7 @@ impl Mover {
             self.share.spend(whom, began, clock, haste(id));
         }
         let view = self.parts.ring.load_full();
-        let who = match whom {
-            Whom::Own => "this node".to_string(),
-            Whom::Peer(store) => format!("node {}", view.ring.node_of(store)),
-        };
+        let who = node_name(whom, &view.ring);
         match (self.copied(id), &outcome) {
             // A source of release 0.1.4 cannot tell.
             (Some(_), Outcome::Answered(_) | Outcome::Failed(ReplicaError::Older)) => return self.complete(id, ctx),

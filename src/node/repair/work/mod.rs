@@ -14,10 +14,12 @@ mod task;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use actix::prelude::*;
 use bytes::Bytes;
 pub use flight::{Outcome, Response};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
+use kv_core::ring::Ring;
 use kv_core::sort::ColdSort;
 use kv_core::transfer::log_search::{LogPage, SearchStep};
 use kv_core::transfer::{Candidate, Whom, WorkAnswer, WorkStep, turn};
@@ -40,6 +42,7 @@ pub struct Works<I, J> {
     questions: BTreeMap<u64, u64>,
     /// See [`Works::take_copied_bytes`].
     copied_bytes: u64,
+    alarm: Option<SpawnHandle>,
 }
 
 /// The limits that apply to every step.
@@ -74,7 +77,14 @@ pub enum Stepped<I> {
 
 impl<I: Id, J: AsWork> Works<I, J> {
     pub fn new(stores: Stores) -> Works<I, J> {
-        Works { stores, tasks: BTreeMap::new(), flights: BTreeMap::new(), questions: BTreeMap::new(), copied_bytes: 0 }
+        Works {
+            stores,
+            tasks: BTreeMap::new(),
+            flights: BTreeMap::new(),
+            questions: BTreeMap::new(),
+            copied_bytes: 0,
+            alarm: None,
+        }
     }
 
     /// The bytes received since the last call that no finished step includes: those of log searches, and the pages that
@@ -98,10 +108,21 @@ impl<I: Id, J: AsWork> Works<I, J> {
         }
     }
 
-    /// The next time at which a task becomes ready or a step times out.
-    pub fn wakes_at(&self, clock: Duration) -> Option<Duration> {
-        let wakes = self.tasks.values().filter_map(Task::wakes_at).filter(|at| *at > clock);
-        wakes.chain(self.flights.values().map(|flight| flight.deadline)).min()
+    /// Replaces the timer with one for the next time at which a task becomes ready, a step times out, or the rate
+    /// limit's `pause` ends. `on_alarm` must call [`Works::on_alarm`].
+    pub fn set_alarm<A: Actor<Context = Context<A>>>(
+        &mut self,
+        clock: Duration,
+        pause: Duration,
+        ctx: &mut Context<A>,
+        on_alarm: fn(&mut A, &mut Context<A>),
+    ) {
+        if let Some(alarm) = self.alarm.take() {
+            ctx.cancel_future(alarm);
+        }
+        let ready = self.tasks.values().filter_map(Task::wakes_at).chain([clock + pause]).filter(|at| *at > clock);
+        let next = ready.chain(self.flights.values().map(|flight| flight.deadline)).min();
+        self.alarm = next.map(|next| ctx.run_later(next.saturating_sub(clock), on_alarm));
     }
 
     /// Removes the tasks that fail `keep`, and ignores their outstanding responses.
@@ -319,7 +340,8 @@ impl<I: Id, J: AsWork> Works<I, J> {
     }
 
     /// Fails the steps that have timed out.
-    pub fn give_up(&mut self, clock: Duration) -> Vec<Landed<I>> {
+    pub fn on_alarm(&mut self, clock: Duration) -> Vec<Landed<I>> {
+        self.alarm = None;
         self.fail(|flight| flight.deadline <= clock, ReplicaError::Late)
     }
 
@@ -354,6 +376,14 @@ fn first_of_each_peer<I: Ord + Copy>(clock: Duration, all: impl Iterator<Item = 
     let mut peers = BTreeSet::new();
     ready.retain(|candidate| candidate.burdens == Whom::Own || peers.insert(candidate.burdens));
     ready
+}
+
+/// A store's name in the reason for which a task waits.
+pub fn node_name(whom: Whom, ring: &Ring) -> String {
+    match whom {
+        Whom::Own => "this node".into(),
+        Whom::Peer(store) => format!("node {}", ring.node_of(store)),
+    }
 }
 
 /// The approximate number of bytes received from a peer, for rate limiting.
