@@ -3,36 +3,40 @@
 //! A write can block indefinitely, so event loops make none, except for `direct` ones. Replicas submit batches; the
 //! thread applies all queued batches as one, fsyncs once, and sends each replica a [`Flushed`] message. With
 //! `sync = "interval"` it replies after applying and fsyncs periodically. With `"never"` it leaves flushing to the
-//! operating system. In simulation, a task with random virtual latencies replaces the thread. A bulk write is applied
-//! in slices between the other batches. The writer closes the [`Gate`] when the disk is nearly full or has failed.
+//! operating system. A bulk write is applied in slices between the other batches. The writer closes the [`Gate`] when
+//! the disk is nearly full or has failed.
+//!
+//! A simulation runs the same loop as a task. Only its waits differ, which is why it is `async`; see `driver`.
 
 mod backlog;
 mod bulk;
 mod direct;
+mod driver;
 mod gate;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use actix::Recipient;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use kv_config::{StorageConfig, SyncPolicy};
 use kv_core::mutant;
 use kv_core::sync::lock;
 use kv_storage::{Batch, Engine, Space, StorageError, disk};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
 use self::backlog::Backlog;
 use self::bulk::BulkQueue;
+use self::driver::{Driver, Queue};
 pub use self::gate::Gate;
 use super::format::FormatGuard;
 use crate::actors::replica::messages::{Flushed, Unwritten};
-use crate::runtime::env::{Env, Moment, Purpose, now};
+use crate::runtime::env::{Env, Moment, now};
 use crate::runtime::tasks;
 use crate::stats::{Counter, Latency, Stats};
 
@@ -59,7 +63,7 @@ pub struct RejectionMarker {
     pub value: u64,
 }
 
-enum ToThread {
+enum ToWriter {
     Write(DiskJob),
     /// See [`Engine::apply_from_reserve`].
     FromReserve(DiskJob),
@@ -86,8 +90,8 @@ struct DiskJob {
 }
 
 impl DiskJob {
-    fn new(completion: Completion, batch: Batch, chain: Option<Chain>) -> DiskJob {
-        DiskJob { completion, bytes: batch.bytes(), batch, since: now(), chain, marker: None }
+    fn new(completion: Completion, batch: Batch) -> DiskJob {
+        DiskJob { completion, bytes: batch.bytes(), batch, since: now(), chain: None, marker: None }
     }
 }
 
@@ -97,15 +101,9 @@ pub struct Disk {
     queue: Queue,
     backlog: Arc<Backlog>,
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
-    /// The thread holds the lock except while it waits for work.
+    /// The loop holds the lock except while it waits for work.
     writer: Weak<Mutex<Writer>>,
     policy: SyncPolicy,
-}
-
-#[derive(Clone)]
-enum Queue {
-    Thread(Sender<ToThread>),
-    Task(Arc<(Mutex<Vec<DiskJob>>, Notify)>),
 }
 
 /// Returns a disk's free bytes, or `None` if there is no disk.
@@ -137,7 +135,7 @@ impl Disk {
         let writer = Writer {
             backlog: backlog.clone(),
             engine,
-            policy: config.sync,
+            policy: if mutant!(AnswerBeforeDurable) { SyncPolicy::Interval } else { config.sync },
             interval: Duration::from_millis(config.sync_interval_ms),
             space: (free_space, config.disk_free_bytes_min),
             format,
@@ -148,28 +146,27 @@ impl Disk {
             is_finished: false,
             direct_writes_from: now(),
         };
+        // Requests may arrive before the loop's first check has ended.
+        writer.check_space();
         let writer = Arc::new(Mutex::new(writer));
         let handle = Arc::downgrade(&writer);
-        let (queue, thread) = if env.has_threads() {
-            // Requests may arrive before the thread's first check has ended.
-            lock(&writer).check_space();
-            let (sender, receiver) = channel();
-            let thread = std::thread::Builder::new()
-                .name("kv-disk".into())
-                .spawn(move || Writer::run(&writer, receiver))
-                .expect("the operating system gives a thread");
-            (Queue::Thread(sender), Some(thread))
+        let (queue, driver) = Driver::new(env);
+        let bulk = BulkQueue::new(!env.has_threads());
+        let state = LoopState { driver, synced_at: now(), checked_at: now(), bulk, applied_bulk: None };
+        let thread = if env.has_threads() {
+            let run = || Writer::run(writer, state).now_or_never().expect("a thread blocks instead of awaiting");
+            let thread = std::thread::Builder::new().name("kv-disk".into()).spawn(run);
+            Some(thread.expect("the operating system gives a thread"))
         } else {
-            let queue = Arc::new((Mutex::new(vec![]), Notify::new()));
-            tasks::spawn(Writer::run_simulated(writer, queue.clone(), env.clone()));
-            (Queue::Task(queue), None)
+            tasks::spawn(Writer::run(writer, state));
+            None
         };
         (Disk { queue, backlog, thread: Arc::new(Mutex::new(thread)), writer: handle, policy: config.sync }, gate)
     }
 
     /// Submits a batch. `replica` gets a [`Flushed`] once the batch is as durable as the sync policy requires.
     pub fn submit(&self, replica: Recipient<Flushed>, ticket: Ticket, batch: Batch) {
-        self.enqueue(DiskJob::new(Completion::Replica(replica, ticket), batch, None));
+        self.queue.send(ToWriter::Write(self.job(Completion::Replica(replica, ticket), batch)));
     }
 
     pub(crate) fn submit_logged(
@@ -180,25 +177,20 @@ impl Disk {
         chain: Option<Chain>,
         marker: RejectionMarker,
     ) {
-        self.enqueue(DiskJob {
-            marker: Some(marker),
-            ..DiskJob::new(Completion::Replica(replica, ticket), batch, chain)
-        });
+        let job = self.job(Completion::Replica(replica, ticket), batch);
+        self.queue.send(ToWriter::Write(DiskJob { chain, marker: Some(marker), ..job }));
     }
 
     pub(crate) fn submit_awaited(&self, batch: Batch) -> oneshot::Receiver<Result<(), Unwritten>> {
         let (sender, receiver) = oneshot::channel();
-        self.enqueue(DiskJob::new(Completion::Task(sender), batch, None));
+        self.queue.send(ToWriter::Write(self.job(Completion::Task(sender), batch)));
         receiver
     }
 
     /// See [`Engine::apply_from_reserve`].
     pub(crate) fn submit_from_reserve(&self, batch: Batch) -> oneshot::Receiver<Result<(), Unwritten>> {
-        let Queue::Thread(thread) = &self.queue else { return self.submit_awaited(batch) };
         let (sender, receiver) = oneshot::channel();
-        let job = DiskJob::new(Completion::Task(sender), batch, None);
-        self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
-        drop(thread.send(ToThread::FromReserve(job)));
+        self.queue.send(ToWriter::FromReserve(self.job(Completion::Task(sender), batch)));
         receiver
     }
 
@@ -208,24 +200,16 @@ impl Disk {
         batch: Batch,
         is_cancelled: Arc<AtomicBool>,
     ) -> oneshot::Receiver<Result<(), Unwritten>> {
-        let Queue::Thread(thread) = &self.queue else { return self.submit_awaited(batch) };
         let (sender, receiver) = oneshot::channel();
-        let job = DiskJob::new(Completion::Task(sender), batch, None);
-        self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
-        drop(thread.send(ToThread::Bulk(job, is_cancelled)));
+        self.queue.send(ToWriter::Bulk(self.job(Completion::Task(sender), batch), is_cancelled));
         receiver
     }
 
-    fn enqueue(&self, job: DiskJob) {
+    /// Adds a batch to the backlog. The caller must queue the job.
+    fn job(&self, completion: Completion, batch: Batch) -> DiskJob {
+        let job = DiskJob::new(completion, batch);
         self.backlog.bytes.fetch_add(job.bytes, Ordering::Relaxed);
-        match &self.queue {
-            // Sending fails only after `finish`, when no replica waits for a result.
-            Queue::Thread(sender) => drop(sender.send(ToThread::Write(job))),
-            Queue::Task(queue) => {
-                queue.0.lock().expect("no panic while the queue is locked").push(job);
-                queue.1.notify_one();
-            }
-        }
+        job
     }
 
     /// Bytes submitted and not yet reported as flushed.
@@ -240,9 +224,7 @@ impl Disk {
 
     /// Blocks until all submitted batches are written, and fsynced unless the policy is `never`. Call it last.
     pub fn finish(&self) {
-        if let Queue::Thread(sender) = &self.queue {
-            drop(sender.send(ToThread::Finish));
-        }
+        self.queue.send(ToWriter::Finish);
         let thread = self.thread.lock().expect("no panic while a thread is joined").take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
             log::error!("the disk thread panicked");
@@ -269,8 +251,9 @@ struct Writer {
     direct_writes_from: Moment,
 }
 
-/// What the thread keeps from one group commit to the next.
-struct ThreadState {
+/// What the loop keeps from one group commit to the next.
+struct LoopState {
+    driver: Driver,
     synced_at: Moment,
     checked_at: Moment,
     bulk: BulkQueue,
@@ -278,16 +261,21 @@ struct ThreadState {
     applied_bulk: Option<DiskJob>,
 }
 
+impl LoopState {
+    fn has_bulk_write(&self) -> bool {
+        !self.bulk.is_empty() || self.applied_bulk.is_some()
+    }
+}
+
 impl Writer {
-    fn run(shared: &Mutex<Writer>, queue: Receiver<ToThread>) {
-        let mut state =
-            ThreadState { synced_at: now(), checked_at: now(), bulk: BulkQueue::default(), applied_bulk: None };
-        let mut writer = lock(shared);
+    #[expect(clippy::await_holding_lock, reason = "others only try the lock, and must fail during an fsync")]
+    async fn run(shared: Arc<Mutex<Writer>>, mut state: LoopState) {
+        let mut writer = lock(&shared);
         writer.check_health();
         // The store may have enabled its features earlier, and may get no write. The next one reports a failure.
         drop(writer.raise_format());
         loop {
-            let wait = if !state.bulk.is_empty() || state.applied_bulk.is_some() {
+            let wait = if state.has_bulk_write() {
                 Duration::ZERO
             } else if writer.is_finished {
                 break;
@@ -297,40 +285,38 @@ impl Writer {
                 CHECK_INTERVAL
             };
             drop(writer);
-            let received: Vec<ToThread> = match queue.recv_timeout(wait) {
-                Ok(first) => std::iter::once(first).chain(queue.try_iter()).collect(),
-                Err(RecvTimeoutError::Timeout) => vec![],
-                Err(RecvTimeoutError::Disconnected) => vec![ToThread::Finish],
-            };
-            writer = lock(shared);
-            writer.commit_group(received, &mut state);
-            writer.run_timers(&mut state);
+            let received = state.driver.receive(wait).await;
+            writer = lock(&shared);
+            writer.commit_group(received, &mut state).await;
+            writer.run_timers(&mut state).await;
         }
         if writer.policy != SyncPolicy::Never {
-            writer.sync_unawaited();
+            writer.sync_unawaited(&mut state.driver).await;
         }
     }
 
     /// Writes the received batches as one, and then a slice of a bulk write.
-    fn commit_group(&mut self, received: Vec<ToThread>, state: &mut ThreadState) {
+    async fn commit_group(&mut self, received: Vec<ToWriter>, state: &mut LoopState) {
+        if self.policy == SyncPolicy::Interval && (!received.is_empty() || state.has_bulk_write()) {
+            self.is_sync_scheduled = true;
+        }
         let mut jobs = vec![];
         for item in received {
             match item {
-                ToThread::Write(job) => jobs.push(job),
-                ToThread::FromReserve(job) => {
-                    self.write_from_reserve(job);
-                    self.is_sync_scheduled |= self.policy == SyncPolicy::Interval;
+                ToWriter::Write(job) => jobs.push(job),
+                ToWriter::FromReserve(mut job) => {
+                    let applied = self.apply_from_reserve(&mut job);
+                    self.commit(vec![job], applied, &mut state.driver).await;
                 }
-                ToThread::Bulk(job, is_cancelled) => state.bulk.push(job, is_cancelled),
-                ToThread::Finish => self.is_finished = true,
+                ToWriter::Bulk(job, is_cancelled) => state.bulk.push(job, is_cancelled),
+                ToWriter::Finish => self.is_finished = true,
             }
         }
         let request_bytes = jobs.iter().map(|job| job.bytes).sum();
         jobs.extend(state.applied_bulk.take());
         if !jobs.is_empty() {
-            self.is_sync_scheduled |= self.policy == SyncPolicy::Interval;
             let applied = self.apply(&mut jobs);
-            self.report(jobs, applied.and_then(|()| self.sync_if_always()));
+            self.commit(jobs, applied, &mut state.driver).await;
         }
         match state.bulk.advance(request_bytes, |slice| self.raise_format().and_then(|()| self.engine.apply(slice))) {
             Some((job, Some(Ok(())))) => state.applied_bulk = Some(DiskJob { since: now(), ..job }),
@@ -340,41 +326,15 @@ impl Writer {
         }
     }
 
-    fn run_timers(&mut self, state: &mut ThreadState) {
+    async fn run_timers(&mut self, state: &mut LoopState) {
         if self.is_sync_scheduled && state.synced_at.elapsed() >= self.interval {
-            self.sync_unawaited();
+            self.sync_unawaited(&mut state.driver).await;
             self.is_sync_scheduled = false;
             state.synced_at = now();
         }
         if state.checked_at.elapsed() >= CHECK_INTERVAL {
             self.check_health();
             state.checked_at = now();
-        }
-    }
-
-    async fn run_simulated(shared: Arc<Mutex<Writer>>, queue: Arc<(Mutex<Vec<DiskJob>>, Notify)>, env: Env) {
-        let mut rng = env.rng(0, Purpose::Disk);
-        let stats = lock(&shared).stats.clone();
-        let interval = lock(&shared).interval;
-        loop {
-            queue.1.notified().await;
-            let mut jobs = std::mem::take(&mut *queue.0.lock().expect("no panic while the queue is locked"));
-            if jobs.is_empty() {
-                continue;
-            }
-            let result = lock(&shared).apply(&mut jobs);
-            if mutant!(AnswerBeforeDurable) {
-                lock(&shared).report(jobs, result);
-                tokio::time::sleep(interval).await;
-                lock(&shared).sync_unawaited();
-                continue;
-            }
-            stats.delays.begin_fsync();
-            tokio::time::sleep(env.sync_latency(&mut rng)).await;
-            let writer = lock(&shared);
-            writer.report(jobs, result.and_then(|()| writer.sync_if_always()));
-            stats.delays.end_fsync();
-            writer.check_space();
         }
     }
 
@@ -397,35 +357,36 @@ impl Writer {
         self.engine.apply(all).map(|()| markers.clear())
     }
 
-    fn write_from_reserve(&self, mut job: DiskJob) {
+    fn apply_from_reserve(&self, job: &mut DiskJob) -> Result<(), StorageError> {
         self.backlog.begin();
-        let batch = std::mem::take(&mut job.batch);
-        let applied = self.raise_format().and_then(|()| self.engine.apply_from_reserve(batch));
-        self.report(vec![job], applied.and_then(|()| self.sync_if_always()));
+        self.raise_format()?;
+        self.engine.apply_from_reserve(std::mem::take(&mut job.batch))
     }
 
     fn raise_format(&self) -> Result<(), StorageError> {
         self.format.as_ref().map_or(Ok(()), FormatGuard::raise)
     }
 
-    fn sync_if_always(&self) -> Result<(), StorageError> {
-        if self.policy != SyncPolicy::Always {
-            return Ok(());
+    /// Reports applied jobs, after an fsync if the policy requires one.
+    async fn commit(&self, jobs: Vec<DiskJob>, mut result: Result<(), StorageError>, driver: &mut Driver) {
+        if result.is_ok() && self.policy == SyncPolicy::Always {
+            result = self.sync(driver).await;
         }
-        self.sync()
+        self.report(jobs, result);
     }
 
-    fn sync(&self) -> Result<(), StorageError> {
+    async fn sync(&self, driver: &mut Driver) -> Result<(), StorageError> {
         self.stats.count(Counter::Syncs);
         self.stats.delays.begin_fsync();
+        driver.await_disk().await;
         let result = self.engine.sync();
         self.stats.delays.end_fsync();
         result
     }
 
     /// An fsync that no batch waits for. If it fails, the store fails.
-    fn sync_unawaited(&self) {
-        if let Err(error) = self.sync() {
+    async fn sync_unawaited(&self, driver: &mut Driver) {
+        if let Err(error) = self.sync(driver).await {
             self.failed(error);
         }
     }

@@ -11,6 +11,8 @@ use super::DiskJob;
 /// The limits of a slice, which takes about half a millisecond.
 const SLICE_CHANGES: usize = 128;
 const SLICE_BYTES: usize = 64 << 10;
+/// A simulation writes too little to fill a usual slice.
+const SIMULATED_SLICE_CHANGES: usize = 8;
 
 struct BulkWrite {
     /// Its batch has the changes that are left, in reverse order.
@@ -18,17 +20,24 @@ struct BulkWrite {
     is_cancelled: Arc<AtomicBool>,
 }
 
-#[derive(Default)]
-pub(super) struct BulkQueue(VecDeque<BulkWrite>);
+pub(super) struct BulkQueue {
+    writes: VecDeque<BulkWrite>,
+    slice_changes: usize,
+}
 
 impl BulkQueue {
+    pub fn new(is_simulated: bool) -> BulkQueue {
+        let slice_changes = if is_simulated { SIMULATED_SLICE_CHANGES } else { SLICE_CHANGES };
+        BulkQueue { writes: VecDeque::new(), slice_changes }
+    }
+
     pub fn push(&mut self, mut job: DiskJob, is_cancelled: Arc<AtomicBool>) {
         job.batch.changes.reverse();
-        self.0.push_back(BulkWrite { job, is_cancelled });
+        self.writes.push_back(BulkWrite { job, is_cancelled });
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.writes.is_empty()
     }
 
     /// Applies one slice, or as many bytes as the requests have just written, so that neither starves the other.
@@ -38,11 +47,11 @@ impl BulkQueue {
         request_bytes: usize,
         apply: impl FnOnce(Batch) -> Result<(), StorageError>,
     ) -> Option<(DiskJob, Option<Result<(), StorageError>>)> {
-        let BulkWrite { job, is_cancelled } = self.0.front_mut()?;
+        let BulkWrite { job, is_cancelled } = self.writes.front_mut()?;
         let mut result = None;
         if !is_cancelled.load(Ordering::Relaxed) {
             let (mut slice, mut bytes) = (Batch::default(), 0);
-            while (bytes < request_bytes || bytes < SLICE_BYTES && slice.changes.len() < SLICE_CHANGES)
+            while (bytes < request_bytes || bytes < SLICE_BYTES && slice.changes.len() < self.slice_changes)
                 && let Some((space, key, value)) = job.batch.changes.pop()
             {
                 bytes += key.len() + value.as_ref().map_or(0, |value| value.len());
@@ -53,7 +62,7 @@ impl BulkQueue {
                 return None;
             }
         }
-        self.0.pop_front().map(|write| (write.job, result))
+        self.writes.pop_front().map(|write| (write.job, result))
     }
 }
 
@@ -66,9 +75,9 @@ mod tests {
     use super::*;
 
     fn queue(changes: u16, is_cancelled: &Arc<AtomicBool>) -> BulkQueue {
-        let (mut queue, mut batch) = (BulkQueue::default(), Batch::default());
+        let (mut queue, mut batch) = (BulkQueue::new(false), Batch::default());
         (0..changes).for_each(|number| batch.remove(Space::Meta, number.to_be_bytes().to_vec()));
-        queue.push(DiskJob::new(Completion::Task(oneshot::channel().0), batch, None), is_cancelled.clone());
+        queue.push(DiskJob::new(Completion::Task(oneshot::channel().0), batch), is_cancelled.clone());
         queue
     }
 
