@@ -38,7 +38,7 @@ pub(crate) async fn perform(
     let mut attempts = Attempts::new(topology, timeout);
     loop {
         let view = topology.view();
-        let Some(link) = view.pick(request.operation.key(), request.options.replicas().limit(), &attempts.tried) else {
+        let Some(link) = view.pick(request.operation.key(), request.options.replicas.limit(), &attempts.tried) else {
             attempts.next_round().await?;
             continue;
         };
@@ -235,7 +235,7 @@ impl<'t> Attempts<'t> {
     /// Another untried node that is ready.
     fn alternative(&self, view: &View, link: &Arc<Link>, request: &Request) -> Option<Arc<Link>> {
         let tried: Vec<_> = self.tried.iter().chain([link]).cloned().collect();
-        view.pick(request.operation.key(), request.options.replicas().limit(), &tried)
+        view.pick(request.operation.key(), request.options.replicas.limit(), &tried)
             .filter(|other| other.rank() <= Rank::Avoided)
     }
 

@@ -76,7 +76,7 @@ macro_rules! common_options {
 
         /// Uses only the first `n` primary replicas (N). It cannot exceed the bucket's `n`.
         pub fn n(mut self, n: u8) -> Self {
-            self.common.options.set_n(n);
+            self.common.options.replicas = kv_core::request::ReplicaChoice::First(n);
             self
         }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use kv_core::bucket::QuorumSize;
-use kv_core::request::Options;
+use kv_core::request::{Options, ReplicaChoice};
 
 use crate::BenchError;
 use crate::driver::{Data, Driver};
@@ -34,7 +34,7 @@ impl Cluster {
         let mut nodes = Nodes::start(self.sync, toml::Table::new(), self.common.dir())?;
         nodes.wait_until_ready().await?;
         let quorum = Some(QuorumSize::Count(2));
-        let options = Options { n: Some(3), r: quorum, w: quorum, ..Options::default() };
+        let options = Options { replicas: ReplicaChoice::First(3), r: quorum, w: quorum, ..Options::default() };
         let data = Data { keys: KEYS, value_bytes: VALUE_BYTES, options };
         let driver = Driver::new(nodes.addresses(), nodes.credentials(), CLIENTS, data).await?;
         driver.load(CLIENTS).await?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use kv_client::servers::{self, BadServers};
 use kv_core::bucket::QuorumSize;
-use kv_core::request::Options;
+use kv_core::request::{Options, ReplicaChoice};
 
 use crate::BenchError;
 use crate::driver::{Commands, Credentials, Data, Driver, Mix};
@@ -72,7 +72,8 @@ fn address(entry: &str) -> Result<String, BadServers> {
 
 impl Run {
     pub async fn execute(self) -> Result<(), BenchError> {
-        let options = Options { n: self.n, r: self.r, w: self.w, ..Options::default() };
+        let replicas = self.n.map_or(ReplicaChoice::Bucket, ReplicaChoice::First);
+        let options = Options { replicas, r: self.r, w: self.w, ..Options::default() };
         let data = Data { keys: self.keys as usize, value_bytes: self.value_bytes as usize, options };
         let load = Load {
             clients: self.clients.into(),

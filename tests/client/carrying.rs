@@ -28,7 +28,7 @@ async fn options_and_values_travel_whole() {
     assert_eq!(requests[0].options.w, Some(QuorumSize::Count(1)));
     assert_eq!(requests[0].options.pw, Some(QuorumSize::All));
     let options = &requests[1].options;
-    assert!(options.strict && options.sloppy == Some(false) && options.n == Some(1));
+    assert!(options.strict && options.sloppy == Some(false) && options.replicas.limit() == Some(1));
     assert!((1..=2000).contains(&options.timeout_ms.unwrap()), "{options:?}");
     let Operation::Put { key, ttl_ms, blind, context, .. } = &requests[1].operation else { panic!() };
     assert_eq!((key, ttl_ms, blind), (&Key::bare("k"), &Some(60_000), &Some(BlindWrite::Sibling)));

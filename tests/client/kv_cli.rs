@@ -175,7 +175,9 @@ async fn options_reach_the_node() {
     let requests = cluster.nodes[0].requests();
     let write = requests.iter().find(|r| r.operation.is_write()).unwrap();
     assert_eq!((write.options.w, write.options.pw), (Some(QuorumSize::All), Some(QuorumSize::Count(1))));
-    assert!(write.options.strict && write.options.n == Some(1) && write.options.timeout_ms.unwrap() <= 700);
+    assert!(
+        write.options.strict && write.options.replicas.limit() == Some(1) && write.options.timeout_ms.unwrap() <= 700
+    );
     assert!(matches!(write.operation, Operation::Put { ttl_ms: Some(600_000), .. }));
     let read = &requests.last().unwrap().options;
     assert_eq!((read.r, read.pr), (Some(QuorumSize::One), Some(QuorumSize::Quorum)));

@@ -147,7 +147,7 @@ impl Cluster {
             given(key).then(|| command.option(key, QuorumSize::All)).transpose()
         };
         let options = Options {
-            n: given("n").then(|| command.option("n", 0)).transpose()?,
+            replicas: given("n").then(|| command.option("n", 0)).transpose()?.into(),
             r: size("r")?,
             w: size("w")?,
             pr: size("pr")?,

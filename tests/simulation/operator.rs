@@ -224,7 +224,7 @@ impl Operator {
                 let (higher, lower) = (factor + 1..members.count() + 1, REPLICATION_MIN..factor);
                 let rises = lower.is_empty() || deed == Deed::RaiseReplication && !higher.is_empty();
                 let new = *Vec::from_iter(if rises { higher } else { lower }).choose(&mut self.rng)?;
-                let mut actions = vec![Action::replication(NonZeroU8::new(new as u8)?)];
+                let mut actions = vec![Action::Replication(NonZeroU8::new(new as u8)?)];
                 let is_combined = self.rng.random_bool(0.5);
                 let joining = new.saturating_sub(owners.len()) + usize::from(is_combined);
                 actions.extend(guests.iter().copied().take(joining).flat_map(joins));

@@ -3,15 +3,9 @@
 //! A released type cannot gain fields or variants, so later releases encoded new meanings in reserved values and in
 //! error texts. Only the `compat` modules know these encodings, and none of them may change.
 
-mod action;
 mod bucket;
 mod failure;
-mod options;
-mod policy;
-#[cfg(test)]
-mod tests;
 
 pub(crate) use bucket::ReleasedBuckets;
 pub use bucket::{Bucket, decode_buckets, encode_buckets, is_extension, read_sizes, write_sizes};
 pub use failure::{bucket_full, is_denial, is_wrong_type};
-pub use policy::{BadPolicy, BucketPolicy, Policies};

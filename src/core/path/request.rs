@@ -8,7 +8,7 @@ use crate::id::{Epoch, StoreId};
 use crate::impairment::Fitness;
 use crate::mutant;
 use crate::quorum::size::{QuorumSizes, read_sizes, resize, write_sizes};
-use crate::request::{Change, Condition, Edit, Failure, Kind, Operation, Options, Request};
+use crate::request::{Change, Condition, Edit, Failure, Kind, Operation, Options, ReplicaChoice, Request};
 use crate::ring::{Ring, Route};
 use crate::version::Timestamp;
 
@@ -215,7 +215,7 @@ impl Requirements {
                 let (mut r, mut merge, merges) = (majority, None, node.merges(bucket));
                 // In an atomic bucket, a mergeable program is a read of a key that was created while the bucket merged.
                 if is_mergeable(edit, routed.program) && (merges || routed.program.is_some()) {
-                    let options = Options { n: None, ..options.clone() };
+                    let options = Options { replicas: ReplicaChoice::Bucket, ..options.clone() };
                     let read = read_sizes(&options, bucket, replication)?;
                     let write = write_sizes(&options, bucket, replication)?;
                     // The claim is the command's read, and a majority may lack a mergeable write.

@@ -8,7 +8,7 @@ use crate::bucket::QuorumSize;
 use crate::id::{Epoch, StoreId};
 use crate::impairment::Fitness;
 use crate::mutant;
-use crate::request::{Condition, Failure, Kind, Operation, Options, Request};
+use crate::request::{Condition, Failure, Kind, Operation, Options, ReplicaChoice, Request};
 use crate::ring::{Ring, Route};
 use crate::version::Timestamp;
 
@@ -205,6 +205,6 @@ impl<'a> BatchQuorum<'a> {
     /// The options for reading and writing a mergeable value, which is stored on all `n` primaries.
     pub fn merge_options(self) -> Option<Options> {
         let (BatchQuorum::Mergeable(options) | BatchQuorum::Sloppy(options)) = self else { return None };
-        Some(Options { n: None, alone: false, ..options.clone() })
+        Some(Options { replicas: ReplicaChoice::Bucket, alone: false, ..options.clone() })
     }
 }

@@ -62,7 +62,7 @@ pub fn fits_zone(
     let may_read = || fits(read_sizes(options, bucket, n));
     let fits_others = || local.others.is_empty() || write_sizes(options, bucket, local.others.len() as u8).is_ok();
     let may_write = || fits(write_sizes(options, bucket, n)) && fits_others();
-    options.replicas().limit().is_none()
+    options.replicas.limit().is_none()
         && !options.alone
         && match operation {
             Operation::Get { .. } => may_read(),

@@ -51,7 +51,7 @@ pub fn resize(size: u8, from: u8, to: u8) -> u8 {
 /// How many primaries of any list a request may use. Unlike N, this does not depend on the replication factor.
 #[inline]
 pub fn n_max(options: &Options, bucket: &BucketSettings) -> u8 {
-    options.replicas().limit().or(bucket.n).unwrap_or(u8::MAX)
+    options.replicas.limit().or(bucket.n).unwrap_or(u8::MAX)
 }
 
 /// Fails if the sizes are impossible with this replication factor.
@@ -71,7 +71,7 @@ pub fn write_sizes(options: &Options, bucket: &BucketSettings, replication: u8) 
 #[inline(always)]
 fn replicas(options: &Options, bucket: &BucketSettings, replication: u8) -> Result<u8, Failure> {
     let most = bucket.n.unwrap_or(replication).min(replication);
-    match options.replicas().limit() {
+    match options.replicas.limit() {
         Some(0) => Err(Failure::Invalid("n=0: at least one replica must be used".into())),
         Some(n) if n > most => {
             Err(Failure::Invalid(format!("n={n}, but the bucket keeps {most} replicas; a request may only lower n")))
@@ -109,6 +109,7 @@ fn sizes(
 mod tests {
     use super::*;
     use crate::bucket::QuorumSize::*;
+    use crate::request::ReplicaChoice;
 
     fn refused(options: Options) -> String {
         write_sizes(&options, &BucketSettings::default(), 3).unwrap_err().to_string()
@@ -116,7 +117,7 @@ mod tests {
 
     #[test]
     fn named_sizes_depend_on_n() {
-        let options = Options { n: Some(2), r: Some(All), ..Options::default() };
+        let options = Options { replicas: ReplicaChoice::First(2), r: Some(All), ..Options::default() };
         let sizes = read_sizes(&options, &BucketSettings::default(), 3).unwrap();
         assert_eq!(sizes, QuorumSizes { n: 2, needed: 2, primaries: 0, sloppy: true });
     }
@@ -132,7 +133,7 @@ mod tests {
     fn impossible_sizes_are_refused() {
         assert_eq!(refused(Options { w: Some(Count(4)), ..Options::default() }), "w=4, but only n=3 replicas are used");
         assert_eq!(
-            refused(Options { pw: Some(Count(3)), n: Some(2), ..Options::default() }),
+            refused(Options { pw: Some(Count(3)), replicas: ReplicaChoice::First(2), ..Options::default() }),
             "pw=3, but only n=2 replicas are used"
         );
         assert_eq!(
@@ -140,7 +141,7 @@ mod tests {
             "w=0: at least one replica must answer"
         );
         assert_eq!(
-            refused(Options { n: Some(4), ..Options::default() }),
+            refused(Options { replicas: ReplicaChoice::First(4), ..Options::default() }),
             "n=4, but the bucket keeps 3 replicas; a request may only lower n"
         );
     }

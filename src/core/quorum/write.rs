@@ -19,7 +19,7 @@ use super::size::{QuorumSizes, named};
 use super::tally::{Tally, Verdict};
 use crate::id::StoreId;
 use crate::mutant;
-use crate::request::Options;
+use crate::request::{Options, ReplicaChoice};
 use crate::ring::Route;
 
 /// What the coordinator does next. A `hint` is the primary for which the receiving store is a fallback.
@@ -258,7 +258,8 @@ impl WriteMachine {
     pub fn options(&self) -> Options {
         let QuorumSizes { n, needed, primaries, sloppy } = self.sizes();
         let (w, pw) = (Some(named(needed, n)), Some(named(primaries, n)));
-        Options { n: (n == self.n_max).then_some(n), w, pw, sloppy: Some(sloppy), ..Options::default() }
+        let replicas = if n == self.n_max { ReplicaChoice::First(n) } else { ReplicaChoice::Bucket };
+        Options { replicas, w, pw, sloppy: Some(sloppy), ..Options::default() }
     }
 
     fn sizes_of(&self, set: Set) -> QuorumSizes {

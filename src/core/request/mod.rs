@@ -5,6 +5,7 @@
 mod edit;
 mod failure;
 mod key_state;
+mod wire;
 
 use bytes::Bytes;
 pub use edit::{Change, Condition, Edit, Edited, Interpret, Lifetime, Setting};
@@ -24,8 +25,8 @@ use crate::bucket::Locality;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
-    /// Use only the first `n` primaries. At most the bucket's `n`.
-    pub n: Option<u8>,
+    #[serde(rename = "n")]
+    pub replicas: ReplicaChoice,
     /// Replicas that must answer a read.
     pub r: Option<QuorumSize>,
     /// Replicas that must persist a write.
@@ -48,12 +49,34 @@ pub struct Options {
     pub timeout_ms: Option<u32>,
 }
 
-/// The replicas that a request's [`Options`] select.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+impl Options {
+    /// Overrides the bucket's `locality`, and replaces any number of primaries.
+    pub fn set_locality(&mut self, locality: Locality) {
+        self.replicas = ReplicaChoice::Within(locality);
+    }
+
+    #[inline]
+    pub fn locality(&self) -> Option<Locality> {
+        if let ReplicaChoice::Within(locality) = self.replicas { Some(locality) } else { None }
+    }
+
+    /// Removes the override of the bucket's `locality`.
+    #[inline]
+    pub fn take_locality(&mut self) -> Option<Locality> {
+        let locality = self.locality()?;
+        self.replicas = ReplicaChoice::Bucket;
+        Some(locality)
+    }
+}
+
+/// The replicas that a request uses.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "Option<u8>", into = "Option<u8>")]
 pub enum ReplicaChoice {
     /// The bucket decides.
+    #[default]
     Bucket,
-    /// Only the first primaries.
+    /// Only the first primaries, at most the bucket's `n`.
     First(u8),
     Within(Locality),
 }

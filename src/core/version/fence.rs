@@ -27,8 +27,6 @@ const BYTES_MAX: usize = 16 << 20;
 const CLAIM_BYTES: usize = 160;
 /// How long a lock lasts if its coordinator neither proposes nor releases it.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same for [`Fence::claim`], whose lock is never released.
-const LEGACY_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The claim under which a write is proposed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -83,9 +81,6 @@ struct Claim {
     ballot: Timestamp,
     by: StoreId,
     is_plausible: bool,
-    is_legacy: bool,
-    /// The request that made a legacy claim, until it has fetched the key.
-    id: Option<u64>,
     locked_until: Duration,
 }
 
@@ -121,10 +116,7 @@ impl Fence {
         if ballot <= highest || current.is_some_and(|claim| claim.by != by && claim.locked_until > now) {
             return Err(highest);
         }
-        self.claims.insert(
-            key.clone(),
-            Claim { ballot, by, is_plausible, is_legacy: false, id: None, locked_until: now + LOCK_TIMEOUT },
-        );
+        self.claims.insert(key.clone(), Claim { ballot, by, is_plausible, locked_until: now + LOCK_TIMEOUT });
         self.order.push_back((now, key.clone(), ballot));
         self.bytes += CLAIM_BYTES + key.len();
         if is_plausible {
@@ -168,6 +160,15 @@ impl Fence {
         self.claims.get(key).map_or(0, |claim| claim.ballot)
     }
 
+    /// Whether a stored write with the ballot `time` counts towards its quorum of primaries.
+    pub fn admits(&self, key: &Bytes, time: Timestamp, now: Duration) -> bool {
+        match self.claims.get(key) {
+            // The write is a repair that has overtaken the proposal, which still needs the lock.
+            Some(claim) if claim.ballot == time => true,
+            claim => now >= self.unsure_until && claim.is_none_or(|claim| claim.ballot < time),
+        }
+    }
+
     /// The entries of `highest` for coordinators other than `by` in a key's partition.
     fn rivals(&self, key: &Bytes, by: StoreId) -> impl Iterator<Item = (Timestamp, Duration)> {
         let coordinators = self.highest.get(&partition_of(key)).into_iter().flatten();
@@ -187,47 +188,6 @@ impl Fence {
                 self.unsure_until = now + self.memory;
             }
             self.claims.remove(&key);
-        }
-    }
-}
-
-/// Claims and proposals in ordinary store requests. No supported release sends such claims; `claim` and `take_call`
-/// remain because they are public.
-impl Fence {
-    /// Whether request `id` of store `by` may claim a key that was last written at `newest`.
-    pub fn claim(
-        &mut self,
-        key: &Bytes,
-        time: Timestamp,
-        newest: Timestamp,
-        (by, id): (StoreId, u64),
-        now: Duration,
-    ) -> bool {
-        let request = ClaimRequest { ballot: time, by, written: newest, is_plausible: false };
-        let is_granted = self.grant(key, request, now).is_ok();
-        if let Some(claim) = self.claims.get_mut(key).filter(|_| is_granted) {
-            (claim.is_legacy, claim.id, claim.locked_until) = (true, Some(id), now + LEGACY_LOCK_TIMEOUT);
-        }
-        is_granted
-    }
-
-    /// Whether request `id` made the key's latest claim. True at most once per claim.
-    pub fn take_call(&mut self, key: &Bytes, id: u64) -> bool {
-        let claim = self.claims.get_mut(key).filter(|claim| claim.id == Some(id));
-        claim.is_some_and(|claim| claim.id.take().is_some())
-    }
-
-    /// Whether a stored write with the ballot `time` counts towards its quorum of primaries.
-    pub fn admits(&mut self, key: &Bytes, time: Timestamp, now: Duration) -> bool {
-        match self.claims.get_mut(key) {
-            Some(claim) if claim.ballot == time => {
-                // For any other claim the write is a repair that overtook the proposal, which still needs the lock.
-                if claim.is_legacy {
-                    claim.locked_until = Duration::ZERO;
-                }
-                true
-            }
-            claim => now >= self.unsure_until && claim.is_none_or(|claim| claim.ballot < time),
         }
     }
 }
@@ -309,25 +269,12 @@ mod tests {
 
     #[test]
     fn only_the_newest_claim_writes() {
-        let (mut fence, key) = (Fence::new(MEMORY), key("k"));
-        assert!(fence.claim(&key, 5, 0, (A, 1), at(20)));
-        assert!(fence.admits(&key, 5, at(20)));
-        assert!(!fence.claim(&key, 4, 0, (B, 2), at(20)), "older than another claim");
-        assert!(!fence.claim(&key, 6, 7, (B, 2), at(20)), "older than what is there");
-        assert!(fence.claim(&key, 8, 7, (B, 2), at(20)));
+        let mut fence = Fence::new(MEMORY);
+        let key = key("k");
+        fence.grant(&key, request(5, A), at(20)).unwrap();
+        assert_eq!(fence.grant(&key, ClaimRequest { written: 7, ..request(6, B) }, at(21)), Err(7));
+        fence.grant(&key, request(8, B), at(21)).unwrap();
         assert!(!fence.admits(&key, 5, at(21)));
-        assert_eq!(fence.claimed(&key), 8);
-        assert_eq!([1, 2, 2].map(|id| fence.take_call(&key, id)), [false, true, false]);
-    }
-
-    #[test]
-    fn nodes_take_turns() {
-        let (mut fence, key) = (Fence::new(MEMORY), key("k"));
-        assert!(fence.claim(&key, 5, 0, (A, 1), at(20)));
-        assert!(!fence.claim(&key, 6, 0, (B, 1), at(20)), "A has yet to write");
-        assert!(fence.claim(&key, 7, 0, (A, 2), at(20)), "A had nothing to write");
-        assert!(fence.claim(&key, 8, 0, (B, 2), at(21)), "A has not written in time");
-        assert!(fence.admits(&key, 8, at(21)) && fence.claim(&key, 9, 8, (A, 3), at(21)), "B has written");
     }
 
     #[test]
@@ -335,15 +282,15 @@ mod tests {
         let (mut fence, key) = (Fence::new(MEMORY), key("k"));
         assert!(!fence.admits(&key, 5, at(9)), "claimed before the replica began");
         assert!(fence.admits(&key, 5, at(10)));
-        fence.claim(&key, 5, 0, (A, 1), at(10));
+        fence.grant(&key, request(5, A), at(10)).unwrap();
         assert!(fence.admits(&key, 6, at(10)));
     }
 
     #[test]
     fn claims_are_forgotten_when_their_writes_are_over() {
         let (mut fence, (one, other)) = (Fence::new(MEMORY), (key("one"), key("other")));
-        fence.claim(&one, 5, 0, (A, 1), at(20));
-        fence.claim(&other, 6, 0, (A, 2), at(30));
+        fence.grant(&one, request(5, A), at(20)).unwrap();
+        fence.grant(&other, request(6, A), at(30)).unwrap();
         assert_eq!((fence.claimed(&one), fence.claimed(&other)), (0, 6));
         assert!(fence.admits(&one, 1, at(30)));
     }

@@ -171,17 +171,6 @@ impl Object {
         mergeable.into_iter().for_each(|mergeable| self.insert(mergeable));
     }
 
-    /// The legacy encoding of a Paxos claim: an empty object that carries only the ballot.
-    pub fn claim(time: Timestamp) -> Object {
-        Object { context: Context { time, ..Context::default() }, siblings: vec![] }
-    }
-
-    /// The ballot, if this object is a [claim](Object::claim).
-    pub fn claimed(&self) -> Option<Timestamp> {
-        let names_nothing = self.context.vector.is_empty() && self.context.dots.is_empty() && self.siblings.is_empty();
-        Some(self.context.time).filter(|time| names_nothing && *time > 0)
-    }
-
     /// The latest write, if it was a command.
     pub fn latest_command(&self) -> Option<&Sibling> {
         self.newest_command().filter(|s| clock::seen(s.time) == self.context.time)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actix_web::web::Query;
 use kv_core::bucket::{BucketSettings, Locality, QuorumSize};
-use kv_core::request::Options;
+use kv_core::request::{Options, ReplicaChoice};
 
 use super::error::{HttpError, HttpResult};
 
@@ -121,10 +121,8 @@ impl Parameters {
 
     fn common(&self, n: u8) -> Options {
         let n = self.n_val.filter(|asked| *asked != QuorumSize::All).map(|asked| asked.of(n));
-        let mut options = Options { sloppy: self.sloppy, timeout_ms: self.timeout_ms, ..Options::default() };
-        n.into_iter().for_each(|n| options.set_n(n));
-        self.locality.into_iter().for_each(|locality| options.set_locality(locality));
-        options
+        let replicas = self.locality.map(ReplicaChoice::Within).or(n.map(ReplicaChoice::First)).unwrap_or_default();
+        Options { replicas, sloppy: self.sloppy, timeout_ms: self.timeout_ms, ..Options::default() }
     }
 
     fn check<const N: usize>(&self, n: u8, sizes: [Option<QuorumSize>; N]) -> HttpResult<()> {

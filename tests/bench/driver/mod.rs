@@ -72,7 +72,7 @@ impl Driver {
         data: Data,
     ) -> Result<Driver, BenchError> {
         let report = fetch_ring(servers, &credentials).await?;
-        let n = data.options.n.unwrap_or(report.ring.replication);
+        let n = data.options.replicas.limit().unwrap_or(report.ring.replication);
         let keys = (0..data.keys).map(name);
         Ok(Driver { nodes: route(&report.ring, n, clients, keys), interface: Interface::Native, credentials, data })
     }

@@ -129,7 +129,7 @@ async fn keep_log(client: &Client, machine: &Machine) -> Result<(), String> {
 
 async fn add_replicas(client: &Client) -> Result<(), ClientError> {
     client.change(ChangeRequest::Clear).await?;
-    client.change(ChangeRequest::Stage(Action::replication(REPLICAS))).await?;
+    client.change(ChangeRequest::Stage(Action::Replication(REPLICAS))).await?;
     let version = operator::plan(client).await?.version;
     client.change(ChangeRequest::Commit { version, force: false }).await.map(drop)
 }

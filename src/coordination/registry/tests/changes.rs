@@ -533,7 +533,7 @@ fn the_largest_ring_in_motion_can_be_kept() {
 }
 
 fn factor(factor: u8) -> Action {
-    Action::replication(factor.try_into().unwrap())
+    Action::Replication(factor.try_into().unwrap())
 }
 
 /// The stored replication factor, and the lengths of the lists of primaries.

@@ -2,7 +2,7 @@ use super::super::{BatchQuorum, MintRecovery, MintRefusal, OnConflict, Source, W
 use super::{CURRENT, MAJORITY, NOW};
 use crate::bucket::{BlindWrite, Conflict, QuorumSize};
 use crate::collection::merge::Stamp;
-use crate::request::Options;
+use crate::request::{Options, ReplicaChoice};
 use crate::version::fence::Ballot;
 use crate::version::mint::{Time, Write};
 use crate::version::{Actor, Context, Dot, Payload};
@@ -16,9 +16,10 @@ fn stamp() -> Stamp {
 #[test]
 fn a_round_proposes_unless_its_commands_accept_their_own_quorum() {
     use BatchQuorum::{Mergeable, Primaries, Sloppy};
-    let own = Options { n: Some(2), w: Some(QuorumSize::All), alone: true, ..Options::default() };
+    let own =
+        Options { replicas: ReplicaChoice::First(2), w: Some(QuorumSize::All), alone: true, ..Options::default() };
     let merging = Options { alone: false, ..own.clone() };
-    let on_all = Options { n: None, ..merging.clone() };
+    let on_all = Options { replicas: ReplicaChoice::Bucket, ..merging.clone() };
     let two = Some(QuorumSize::Count(2));
     let majority = |alone| Options { w: two, pw: two, sloppy: Some(false), alone, ..Options::default() };
     let (stamp, ballot) = (stamp(), Some(BALLOT));

@@ -9,9 +9,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Action, Plan, Refusal, Situation, Standing, plan};
-use crate::id::{NodeId, Partition, StoreId};
-use crate::recovery::{Availability, Copies, Inventory, Obstacle, StoreFacts};
-use crate::ring::Slice;
+use crate::id::{NodeId, StoreId};
+use crate::recovery::{Copies, Obstacle};
 
 /// A member that is down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,27 +43,8 @@ fn list(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Returns the plan that removes `suspect`, or the reason to wait. `after_ms` is the required downtime, `unsynced` the
-/// partitions that stores have marked as needing repair, and `running` the current rebalance.
-pub fn may_remove(
-    situation: &Situation,
-    suspect: Suspect,
-    unsynced: &BTreeSet<(StoreId, Partition)>,
-    running: Option<u64>,
-    after_ms: u64,
-) -> Result<Plan, Hold> {
-    let stores = situation.parties.iter().map(|party| {
-        let is_up = party.is_live && party.standing != Standing::Replaced;
-        let availability = if is_up { Availability::Up } else { Availability::Down };
-        let needs_repair = unsynced.iter().filter(|(store, _)| *store == party.store).map(|(_, at)| *at).collect();
-        (party.store, StoreFacts { needs_repair, ..StoreFacts::new(party.node, availability) })
-    });
-    let partitions = situation.owners.iter().map(|owners| Slice { owners: owners.clone(), ..Slice::default() });
-    let inventory = Inventory { stores: stores.collect(), partitions: partitions.collect(), ..Inventory::default() };
-    plan_removal(situation, suspect, || Copies::of(inventory), running, after_ms)
-}
-
-/// Like [`may_remove`], which knows neither buckets nor shards.
+/// Returns the plan that removes `suspect`, or the reason to wait. `after_ms` is the required downtime, and `running`
+/// the current rebalance.
 pub fn plan_removal(
     situation: &Situation,
     suspect: Suspect,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Action, ActionKind, Refusal, Standing};
+use super::{Action, Refusal, Standing};
 use crate::id::{NodeId, StoreId};
 use crate::ring::Member;
 
@@ -47,9 +47,7 @@ pub(super) struct ActionOutcome {
 pub(super) fn apply(parties: &[Party], actions: &[Action]) -> ActionOutcome {
     let mut applied = ActionOutcome { parties: parties.to_vec(), swaps: BTreeMap::new(), refusals: vec![] };
     for action in actions {
-        if let ActionKind::Member(action) = ActionKind::of(action)
-            && let Err(refusal) = applied.apply(action)
-        {
+        if let Err(refusal) = applied.apply(action) {
             applied.refusals.push(refusal);
         }
     }
@@ -92,6 +90,7 @@ impl ActionOutcome {
                 party.zone = zone.clone().unwrap_or_else(|| party.zone.clone());
                 Ok(())
             }
+            Action::Replication(_) => Ok(()),
         }
     }
 

@@ -40,10 +40,10 @@ mod target;
 mod tests;
 mod why;
 
-pub use action::{Action, ActionKind, stage};
+pub use action::{Action, stage};
 pub use advance::{Advance, ChangeStep, WINDOW_DEFAULT, advance};
 pub use facts::{Facts, Marks, arrivals};
-pub use guard::{Hold, Suspect, may_remove, plan_removal};
+pub use guard::{Hold, Suspect, plan_removal};
 pub use members::{Party, senseless};
 pub use plan::{NodePlan, Plan, Situation, plan};
 pub use pressing::copying_goes_on;

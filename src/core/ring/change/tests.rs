@@ -506,6 +506,7 @@ fn only_an_owners_replacement_becomes_an_owner() {
 
 mod removal {
     use super::*;
+    use crate::recovery::{Availability, Copies, Inventory, StoreFacts};
 
     fn after(minutes: u64) -> Suspect {
         Suspect { node: NodeId(1), down_ms: minutes * 60_000 }
@@ -517,8 +518,17 @@ mod removal {
         situation
     }
 
+    fn inventory(situation: &Situation) -> Inventory {
+        let stores = situation.parties.iter().map(|party| {
+            let availability = if party.is_live { Availability::Up } else { Availability::Down };
+            (party.store, StoreFacts::new(party.node, availability))
+        });
+        let partitions = situation.owners.iter().map(|owners| Slice::at_rest(owners.clone()));
+        Inventory { stores: stores.collect(), partitions: partitions.collect(), ..Inventory::default() }
+    }
+
     fn judge(situation: &Situation, suspect: Suspect, running: Option<u64>) -> Result<(), Hold> {
-        may_remove(situation, suspect, &BTreeSet::new(), running, 30 * 60_000).map(|_| ())
+        plan_removal(situation, suspect, || Copies::of(inventory(situation)), running, 30 * 60_000).map(drop)
     }
 
     #[test]
@@ -544,8 +554,9 @@ mod removal {
         assert_eq!(judge(&situation, after(60), None), Err(Hold::OthersDown { nodes: vec![NodeId(2)] }));
         let situation = with_down(&[0], 6);
         let p = situation.owners.iter().position(|o| o.contains(&StoreId(1)) && o.contains(&StoreId(2))).unwrap();
-        let lacks = [(StoreId(2), Partition(p as u16))].into();
-        let held = may_remove(&situation, after(60), &lacks, None, 0).map(|_| ());
+        let mut inventory = inventory(&situation);
+        inventory.stores.get_mut(&StoreId(2)).unwrap().needs_repair = [Partition(p as u16)].into();
+        let held = plan_removal(&situation, after(60), || Copies::of(inventory), None, 0).map(drop);
         assert_eq!(held, Err(Hold::NotInSync { nodes: vec![NodeId(2)] }));
     }
 

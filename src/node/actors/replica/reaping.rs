@@ -28,16 +28,8 @@ use crate::store::readable;
 /// Queue entries per engine scan when counting them.
 const SCAN: usize = 1024;
 
-/// Initializes the gauges of tombstones and expiring values from the reap queue.
-pub fn count_fading(engine: &dyn Engine, stats: &Stats) -> Result<(), StorageError> {
-    let mut after = count_page(engine, None, stats)?;
-    while after.is_some() {
-        after = count_page(engine, after, stats)?;
-    }
-    Ok(())
-}
-
-/// Like [`count_fading`], but returns a task for all but the first page. Writes may begin meanwhile.
+/// Initializes the gauges of tombstones and expiring values from the reap queue. Returns a task for all but the first
+/// page. Writes may begin meanwhile.
 pub(crate) fn begin_counting(
     engine: &dyn Engine,
     stats: Arc<Stats>,

@@ -53,7 +53,7 @@ impl Grow {
         };
         let mut actions = Vec::from_iter(joining.into_iter().map(|node| Action::Join { node }));
         if changes.client.ring().ring.replication < REPLICATION.get() {
-            actions.push(Action::replication(REPLICATION));
+            actions.push(Action::Replication(REPLICATION));
         }
         let commits = plan.running.is_none() && !actions.is_empty();
         if commits {

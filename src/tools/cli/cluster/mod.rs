@@ -61,7 +61,7 @@ impl Cluster {
                 vec![Action::Replace { node: NodeId(node), by: NodeId(by) }]
             }
             Cluster::Set(stage::Set { node, weight, zone }) => vec![Action::Set { node: NodeId(node), weight, zone }],
-            Cluster::Replication(stage::Replication { factor }) => vec![Action::replication(factor)],
+            Cluster::Replication(stage::Replication { factor }) => vec![Action::Replication(factor)],
             Cluster::Grow(grow) => return grow.run(connection, output).await,
             Cluster::Voters(voters) => return voters.run(connection, output).await,
             Cluster::Status(status) => return status.run(connection, output).await,
