@@ -8,12 +8,12 @@
 //! into a cluster.
 
 pub mod codec;
-mod compat;
 pub mod differential;
 pub mod folder;
 pub mod gap;
 mod history;
 pub mod job;
+mod legacy;
 mod local;
 pub mod losses;
 pub mod manifest;

@@ -17,8 +17,8 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::compat::ManifestBuckets;
 use crate::gap::{Gap, Scope};
+use crate::legacy::ManifestBuckets;
 use crate::objects::Entry;
 
 pub const MANIFEST: &str = "manifest.json";
