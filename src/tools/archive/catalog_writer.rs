@@ -8,7 +8,7 @@ use std::time::Duration;
 use kv_admin::Tree;
 use kv_admin::compat::read_extensions;
 use kv_backup::losses;
-use kv_backup::manifest::{FORMAT_WITHOUT_COLLECTIONS, Manifest, checksum, to_json};
+use kv_backup::manifest::{Manifest, checksum, to_json};
 use kv_backup::metadata::Metadata;
 use kv_cli_runtime::CliError;
 use kv_coordination::registry::ClusterRecord;
@@ -117,7 +117,6 @@ impl CatalogWriter {
             return confirm(Current { functions_version, read_at: Instant::now(), ..known });
         }
         let manifest = Manifest {
-            format: FORMAT_WITHOUT_COLLECTIONS,
             version: env!("CARGO_PKG_VERSION").into(),
             cluster: self.cluster.name.clone(),
             cluster_id: self.cluster.id,

@@ -1,4 +1,4 @@
-//! Writes a backup as a plain directory, which earlier releases can read.
+//! Writes a backup as a plain directory.
 //!
 //! ```text
 //! manifest.json   description of the backup, and the bucket properties
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use kv_cli_runtime::CliError;
 use kv_core::key::Key;
 
-use crate::manifest::{MANIFEST, Manifest, format_of, to_json};
+use crate::manifest::{FORMAT, MANIFEST, Manifest, to_json};
 use crate::metadata::{METADATA, Metadata};
 use crate::objects::{OBJECTS, Writer};
 use crate::staging::{Staging, create_private};
@@ -24,7 +24,6 @@ use crate::staging::{Staging, create_private};
 pub struct BackupWriter {
     destination: PathBuf,
     objects: Writer,
-    format: u32,
     staging: Staging,
 }
 
@@ -37,21 +36,20 @@ impl BackupWriter {
             let staging = Staging::begin(destination, ".kv-backup-")?;
             DirBuilder::new().mode(0o700).create(staging.content())?;
             let objects = Writer::create(&staging.content().join(OBJECTS))?;
-            io::Result::Ok(BackupWriter { destination: destination.into(), objects, format: 0, staging })
+            io::Result::Ok(BackupWriter { destination: destination.into(), objects, staging })
         };
         begin().map_err(|error| CliError::file(destination, error))
     }
 
     /// Returns the number of bytes written.
     pub fn add(&mut self, objects: Vec<(Key, Bytes)>) -> Result<u64, CliError> {
-        self.format = objects.iter().map(|(_, object)| format_of(object)).fold(self.format, u32::max);
         self.objects.add(objects).map_err(|error| CliError::file(&self.destination, error))
     }
 
     /// Completes the manifest, fsyncs everything and moves the directory into place.
     pub fn finish(self, mut manifest: Manifest, metadata: Option<&Metadata>) -> Result<Manifest, CliError> {
-        let BackupWriter { destination, objects, format, staging } = self;
-        manifest.format = manifest.format.max(format);
+        let BackupWriter { destination, objects, staging } = self;
+        manifest.format = FORMAT;
         let finish = || {
             let written = objects.finish()?;
             manifest.keys = written.keys;

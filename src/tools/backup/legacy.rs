@@ -1,11 +1,49 @@
-//! The released form of the bucket properties in a manifest.
+//! What a manifest owes to the formats 1 to 5.
+//!
+//! Up to format 5, a backup had the lowest format that could hold it: 2 with collections, 3 with streams, field TTLs or
+//! segments, 4 in a series, and 5 if it was incomplete. Their objects need no other reader. New manifests keep their
+//! form of the bucket properties, because archives and the JSON output of `kv-cli` contain manifests too.
 
 use std::collections::BTreeMap;
 
 use kv_coordination::registry::compat::Extensions;
 use kv_core::bucket::{BucketMap, BucketSettings};
 use kv_core::compat::Bucket;
+use kv_core::key::DEFAULT_BUCKET;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::gap::{Gap, Scope};
+use crate::manifest::Manifest;
+
+const FORMAT_OF_SERIES: u32 = 4;
+const FORMAT_OF_GAPS: u32 = 5;
+
+/// Whether the format shows that the backup belongs to a series.
+pub fn needs_layout(manifest: &Manifest) -> bool {
+    manifest.format == FORMAT_OF_SERIES || manifest.format == FORMAT_OF_GAPS && manifest.is_complete()
+}
+
+/// The gaps of a backup from release 0.1.4 or earlier, which recorded only their causes. `None` for a later format.
+pub fn infer_gaps(manifest: &Manifest) -> Option<Vec<Gap>> {
+    if manifest.format >= FORMAT_OF_GAPS {
+        return None;
+    }
+    let members = manifest.nodes.len() + manifest.missing.len();
+    let faulty = manifest.missing.len() + usize::from(manifest.unreadable > 0);
+    let inherited = manifest.buckets.get(DEFAULT_BUCKET).map(BucketSettings::inherited).unwrap_or_default();
+    let named = manifest.buckets.iter().map(|(name, settings)| (Scope::Bucket { bucket: name.clone() }, settings));
+    let mut gaps = vec![];
+    for (scope, settings) in named.chain([(Scope::OtherBuckets, &inherited)]) {
+        let replicas = settings.n.map_or(members, usize::from).min(members);
+        if !settings.transactions && faulty >= replicas.max(1) {
+            gaps.push(Gap { scope, reason: "their replicas were skipped or unreadable".into() });
+        }
+    }
+    if manifest.layout.is_some() && manifest.metadata.is_none() {
+        gaps.push(Gap::in_metadata("they could not be read"));
+    }
+    Some(gaps)
+}
 
 /// The keys of `manifest.json` that describe the buckets.
 #[derive(Serialize, Deserialize)]
@@ -39,6 +77,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::manifest::{FORMAT, to_json};
+
+    #[test]
+    fn only_an_old_manifest_may_lack_its_gaps() {
+        let parse = |format: u32, has_gaps: bool| {
+            let mut manifest = json!(Manifest { format, partitions: 1, unreadable: 1, ..Manifest::default() });
+            if !has_gaps {
+                manifest.as_object_mut().unwrap().remove("gaps");
+            }
+            Manifest::parse(&to_json(&manifest))
+        };
+        assert!(!parse(3, false).unwrap().is_complete());
+        assert!(parse(FORMAT, true).unwrap().is_complete());
+        for (format, has_gaps) in [(FORMAT, false), (FORMAT_OF_GAPS, false), (FORMAT_OF_GAPS, true), (4, true)] {
+            assert!(parse(format, has_gaps).unwrap_err().contains("is corrupt"), "{format}, {has_gaps}");
+        }
+    }
 
     #[test]
     fn a_manifest_keeps_its_released_keys() {

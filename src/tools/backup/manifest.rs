@@ -2,51 +2,30 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use kv_cli_runtime::count;
 use kv_client::Backup;
-use kv_core::bucket::{BucketMap, BucketSettings};
-use kv_core::collection::patch::Segment;
-use kv_core::collection::{Collection, value_of};
+use kv_core::bucket::BucketMap;
 use kv_core::database::DatabaseZero;
 use kv_core::id::{ClusterId, NodeId, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
-use kv_core::version::Object;
 use kv_wire::report::SnapshotReport;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::gap::{Gap, Scope};
-use crate::legacy::ManifestBuckets;
+use crate::gap::Gap;
+use crate::legacy::{self, ManifestBuckets};
 use crate::objects::Entry;
 
 pub const MANIFEST: &str = "manifest.json";
 
-/// The newest format that this version reads. A backup gets the oldest one that has all its keys, so that earlier
-/// releases refuse only what they would misread.
-pub const FORMAT: u32 = 5;
-pub const FORMAT_WITHOUT_GAPS: u32 = 4;
-const FORMAT_WITHOUT_PARTS: u32 = 3;
-const FORMAT_WITHOUT_STREAMS: u32 = 2;
-pub const FORMAT_WITHOUT_COLLECTIONS: u32 = 1;
-
-/// The oldest format that can hold an entry of the `objects` file.
-pub fn format_of(entry: &Bytes) -> u32 {
-    if Segment::is_segment(entry) {
-        return FORMAT_WITHOUT_PARTS;
-    }
-    let format = |value| match Collection::decode(value, || None) {
-        Ok(collection) if collection.is_extended() => FORMAT_WITHOUT_PARTS,
-        _ => FORMAT_WITHOUT_STREAMS,
-    };
-    let object = Object::decode(entry).unwrap_or_default();
-    object.siblings.iter().filter_map(value_of).map(format).max().unwrap_or(FORMAT_WITHOUT_COLLECTIONS)
-}
+/// The format of every new backup, and the newest that this version reads.
+pub const FORMAT: u32 = 6;
 
 /// The contents of `manifest.json`, which is written last.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Manifest {
+    /// Set when the backup is written.
     pub format: u32,
     /// The version of `kv-cli` that wrote the backup.
     pub version: String,
@@ -196,7 +175,6 @@ impl Manifest {
             taken_ms: snapshot.taken_ms,
         };
         Manifest {
-            format: FORMAT_WITHOUT_COLLECTIONS,
             version: env!("CARGO_PKG_VERSION").into(),
             cluster: cluster.into(),
             cluster_id: snapshots.first().map_or(ClusterId::default(), |snapshot| snapshot.cluster),
@@ -222,13 +200,14 @@ impl Manifest {
             return Err(format!("the backup has format {format}; this kv-cli reads formats up to {FORMAT}"));
         }
         let mut manifest: Manifest = serde_json::from_slice(text).map_err(corrupt)?;
+        if gaps.is_none() {
+            // Without its gaps, an incomplete backup would pass for a complete one.
+            manifest.gaps = legacy::infer_gaps(&manifest).ok_or_else(|| format!("{MANIFEST} is corrupt"))?;
+        }
         let is_consistent = match &manifest.layout {
             Some(layout) => layout.checksum() == manifest.checksum,
-            None => manifest.format <= FORMAT_WITHOUT_PARTS || !manifest.is_complete(),
+            None => !legacy::needs_layout(&manifest),
         };
-        if gaps.is_none() {
-            manifest.gaps = manifest.infer_gaps();
-        }
         if is_consistent && manifest.partitions > 0 { Ok(manifest) } else { Err(format!("{MANIFEST} is corrupt")) }
     }
 
@@ -236,28 +215,7 @@ impl Manifest {
         self.buckets.get(DEFAULT_BUCKET).map(|default| default.database_zero).unwrap_or_default()
     }
 
-    /// The gaps of a backup from release 0.1.4 or earlier, which recorded only their causes.
-    fn infer_gaps(&self) -> Vec<Gap> {
-        let members = self.nodes.len() + self.missing.len();
-        let faulty = self.missing.len() + usize::from(self.unreadable > 0);
-        let inherited = self.buckets.get(DEFAULT_BUCKET).map(BucketSettings::inherited).unwrap_or_default();
-        let named = self.buckets.iter().map(|(name, settings)| (Scope::Bucket { bucket: name.clone() }, settings));
-        let mut gaps = vec![];
-        for (scope, settings) in named.chain([(Scope::OtherBuckets, &inherited)]) {
-            let replicas = settings.n.map_or(members, usize::from).min(members);
-            if !settings.transactions && faulty >= replicas.max(1) {
-                gaps.push(Gap { scope, reason: "their replicas were skipped or unreadable".into() });
-            }
-        }
-        if self.layout.is_some() && self.metadata.is_none() {
-            gaps.push(Gap::in_metadata("they could not be read"));
-        }
-        gaps
-    }
-
-    /// Also raises the format, because an earlier release would take the backup for complete.
     pub fn add_gap(&mut self, gap: Gap) {
-        self.format = FORMAT;
         self.gaps.push(gap);
     }
 

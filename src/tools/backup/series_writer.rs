@@ -4,7 +4,7 @@ use kv_cli_runtime::{CliError, note, now_ms};
 
 use crate::codec::Codec;
 use crate::differential::Differ;
-use crate::manifest::{FORMAT_WITHOUT_GAPS, Layout, MANIFEST, Manifest, to_json};
+use crate::manifest::{FORMAT, Layout, MANIFEST, Manifest, to_json};
 use crate::metadata::{METADATA, Metadata};
 use crate::objects::{Entry, count_keys, entry_bytes};
 use crate::parts::{Files, PartWriter};
@@ -97,7 +97,7 @@ impl SeriesWriter {
             let stored = self.files.write(&layout.file_name(METADATA), to_json(metadata)).await?;
             manifest.metadata = Some(metadata.summary(&stored));
         }
-        manifest.format = manifest.format.max(FORMAT_WITHOUT_GAPS);
+        manifest.format = FORMAT;
         manifest.keys = self.keys;
         manifest.bytes = self.bytes;
         manifest.checksum = layout.checksum();

@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use kv_backup::gap::{Gap, Scope};
 use kv_backup::losses;
-use kv_backup::manifest::{FORMAT_WITHOUT_COLLECTIONS, Manifest, NodeSnapshot};
+use kv_backup::manifest::{Manifest, NodeSnapshot};
 use kv_backup::metadata::Metadata;
 use kv_backup::rescue::{Contents, ReadPage};
 use kv_cli_runtime::{CliError, note, now_ms};
@@ -31,7 +31,6 @@ pub fn read(directory: &StoppedDirectory) -> Result<Contents, String> {
     let database = directory.open_database().map_err(|error| error.to_string())?;
     let last_write = directory.last_write().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let manifest = Manifest {
-        format: FORMAT_WITHOUT_COLLECTIONS,
         version: env!("CARGO_PKG_VERSION").into(),
         taken_ms: last_write.map_or(0, |since| since.as_millis() as u64).min(now_ms()),
         partitions: PARTITIONS_DEFAULT,
