@@ -177,12 +177,22 @@ impl DataDir {
         self.change(|identity, path| identity.raise(path, generation))
     }
 
-    /// Durably raises the format, so that older releases refuse the directory.
+    /// Durably raises the format to at least `format`, so that older releases refuse the directory.
     pub(crate) fn raise_format(&mut self, format: u64) -> Result<(), StorageError> {
+        if self.identity.format >= format {
+            return Ok(());
+        }
         self.change(|identity, _| {
-            identity.format = identity.format.max(format);
+            identity.format = format;
             Ok(())
-        })
+        })?;
+        // No earlier release has used a directory that this start has created.
+        if self.identity.start > 1 {
+            log::info!(
+                "upgraded the data directory to format {format}, so a release without that format cannot open it"
+            );
+        }
+        Ok(())
     }
 
     /// Durably decrements the start number, so that the next open uses the same number again.
@@ -341,7 +351,7 @@ impl DataDir {
     }
 
     /// Adds recovery advice to an error that prevents opening the store.
-    fn at_stake(&self, error: StorageError) -> StorageError {
+    pub(crate) fn at_stake(&self, error: StorageError) -> StorageError {
         error.at_stake(&self.path, &self.identity.describe())
     }
 

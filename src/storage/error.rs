@@ -16,6 +16,13 @@ pub enum StorageError {
     /// Free space is below the reserve. Nothing was written; reads continue.
     #[error("the disk of {} is full: {bytes_free} bytes are left; free some to resume writes", path.display())]
     DiskFull { path: PathBuf, bytes_free: u64 },
+    /// The data of an older release must be rewritten before the store serves, and its copy does not fit.
+    #[error(
+        "{} has data of an older release, and rewriting it needs {} MiB of free disk space, but {} MiB are free. No data \
+         was lost. Free more space or enlarge the disk, and start the node again",
+        path.display(), bytes_needed.div_ceil(1 << 20), bytes_free >> 20
+    )]
+    NoSpaceToMigrate { path: PathBuf, bytes_needed: u64, bytes_free: u64 },
     /// A write or fsync has failed, so the disk's contents are unknown. Reads continue. `cause` is the first failure.
     #[error("a write to disk failed ({cause}), so the store is read-only until it is reopened")]
     Poisoned { cause: String },

@@ -118,7 +118,7 @@ pub trait Home: Send {
         0
     }
 
-    /// Opens the engine. Later calls return the same one.
+    /// Opens the engine, and first migrates the data of an older release. Later calls return the same one.
     fn open_engine(&mut self) -> Result<Arc<dyn Engine>, StorageError>;
 
     /// Whether [`Home::open_engine`] has failed only because the journals lack fsynced writes.
@@ -140,8 +140,7 @@ pub trait Home: Send {
         Ok(())
     }
 
-    /// Durably raises the format of the data directory to at least `format`, which older releases refuse. The engine
-    /// rewrites the data of format 3 in the background.
+    /// Durably raises the format of the data directory to at least `format`, which older releases refuse.
     fn raise_format(&mut self, _format: u64) -> Result<(), StorageError> {
         Ok(())
     }

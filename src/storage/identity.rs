@@ -13,13 +13,13 @@ use super::StorageError;
 
 pub(super) const FILE: &str = "store.toml";
 
-/// The format of a new data directory, which the oldest release that can share its cluster must be able to open.
-const FORMAT_NEW: u64 = 4;
+/// The format of a new or [migrated](crate::fjall::migration) data directory. The previous release can open it.
+pub(super) const FORMAT_NEW: u64 = 5;
 /// The first format with a keyspace for each pattern of writes.
 pub(super) const FORMAT_OF_KEYSPACES: u64 = 4;
 /// The newest format of a data directory. Each release that enables new stored records raises it.
 pub const FORMAT_MAX: u64 = 6;
-/// The oldest format that this program reads and writes. Format 1 derived the store ID from the node ID, so a wiped
+/// The oldest format that this program migrates. Format 1 derived the store ID from the node ID, so a wiped
 /// store was indistinguishable from its predecessor.
 const FORMAT_MIN: u64 = 3;
 

@@ -136,8 +136,6 @@ pub struct EngineUsage {
     pub pressure_percent: u64,
     /// The batches that have waited for that limit.
     pub throttled_batches: u64,
-    /// Whether the data of an older release is being rewritten.
-    pub is_migrating: bool,
     /// See [`Engine::damage`].
     pub is_damaged: bool,
 }

@@ -44,7 +44,6 @@ impl StorageStats {
             backlog_bytes,
             pressure_percent,
             throttled_batches,
-            is_migrating,
             is_damaged,
         } = usage.unwrap_or_default();
         let has_quarantined = self.has_quarantined.load(Relaxed);
@@ -59,7 +58,6 @@ impl StorageStats {
             gauge("table_index_bytes", index_bytes, "Memory of the filters and indexes outside the block cache."),
             gauge("compaction_backlog_bytes", backlog_bytes, "Flushed tables that have not been compacted yet."),
             gauge("write_throttle_percent", pressure_percent, "Above 0 writes are rate-limited, and at 100 they stop."),
-            gauge("storage_migrating", is_migrating.into(), "Whether the data of an older release is being rewritten."),
             gauge("store_damaged", is_damaged.into(), "Whether a table is damaged, so that the store needs a rebuild."),
             gauge("store_quarantined", has_quarantined.into(), "Whether the data directory has a quarantined store."),
             counter("cache_misses", reads, "Reads of a record or page from the storage engine."),

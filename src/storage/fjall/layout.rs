@@ -52,25 +52,12 @@ impl Tree {
             Tree::Queues => "queues",
         }
     }
-}
 
-/// Where the keys with a [moved prefix](MOVED_PREFIXES) are.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Layout {
-    /// In [`Tree::Meta`], where releases up to 0.1.3 look for them.
-    Shared,
-    /// In [`Tree::Meta`] or in their own keyspace, never in both: a write also removes its key from the former.
-    Moving,
-    Separate,
-}
-
-impl Layout {
-    /// The keyspace that a write of the key goes to.
-    pub fn tree_of(self, space: Space, key: &[u8]) -> Tree {
+    /// The keyspace of a key.
+    pub fn of(space: Space, key: &[u8]) -> Tree {
         match space {
             Space::Objects => Tree::Objects,
             Space::Hints => Tree::Hints,
-            Space::Meta if self == Layout::Shared => Tree::Meta,
             Space::Meta if key.starts_with(PAGES) => Tree::Pages,
             Space::Meta if key.starts_with(GROUPS) && key.get(GROUP_KIND_AT) == Some(&GROUP_DATA) => Tree::Records,
             Space::Meta if [CHANGE_LOG, GROUPS, REAP_QUEUE].iter().any(|prefix| key.starts_with(prefix)) => {
@@ -80,23 +67,17 @@ impl Layout {
         }
     }
 
-    /// Whether [`Tree::Meta`] may still have a key that belongs in `tree`.
-    pub fn may_be_unmoved(self, tree: Tree) -> bool {
-        self == Layout::Moving && Tree::ADDED.contains(&tree)
-    }
-
     /// The keyspaces that may have keys with this prefix.
-    pub fn trees_of(self, space: Space, prefix: &[u8]) -> impl Iterator<Item = Tree> + use<> {
-        let own = self.tree_of(space, prefix);
-        let is_divided = space == Space::Meta && self != Layout::Shared;
+    pub fn of_prefix(space: Space, prefix: &[u8]) -> impl Iterator<Item = Tree> + use<> {
+        let own = Tree::of(space, prefix);
         let has_groups = GROUPS.starts_with(prefix) || prefix.starts_with(GROUPS) && prefix.len() <= GROUP_KIND_AT;
         let others = [
             (Tree::Pages, PAGES.starts_with(prefix)),
             (Tree::Records, has_groups),
             (Tree::Queues, has_groups || REAP_QUEUE.starts_with(prefix) || CHANGE_LOG.starts_with(prefix)),
-            (Tree::Meta, self.may_be_unmoved(own)),
         ];
-        let others = others.into_iter().filter(move |(tree, may_have)| is_divided && *may_have && *tree != own);
+        let others =
+            others.into_iter().filter(move |(tree, may_have)| space == Space::Meta && *may_have && *tree != own);
         std::iter::once(own).chain(others.map(|(tree, _)| tree))
     }
 }
@@ -130,13 +111,13 @@ mod tests {
             (b"group-identities/1", Tree::Meta),
             (b"reaped", Tree::Meta),
         ] {
-            assert_eq!(Layout::Separate.tree_of(Space::Meta, key), tree);
-            assert_eq!(Layout::Shared.tree_of(Space::Meta, key), Tree::Meta);
-            assert_eq!(Vec::from_iter(Layout::Separate.trees_of(Space::Meta, key)), [tree]);
+            assert_eq!(Vec::from_iter(Tree::of_prefix(Space::Meta, key)), [tree]);
             for prefix in (0..=key.len()).map(|length| &key[..length]) {
-                let has = |layout: Layout, tree| layout.trees_of(Space::Meta, prefix).filter(|t| *t == tree).count();
-                let counts = [has(Layout::Separate, tree), has(Layout::Moving, tree), has(Layout::Moving, Tree::Meta)];
-                assert_eq!(counts, [1; 3], "{prefix:?}");
+                assert_eq!(
+                    Tree::of_prefix(Space::Meta, prefix).filter(|other| *other == tree).count(),
+                    1,
+                    "{prefix:?}"
+                );
             }
         }
     }

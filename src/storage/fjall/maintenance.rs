@@ -15,7 +15,6 @@ use super::integrity;
 use super::layout::Tree;
 use super::leftovers::{TableFiles, ViewCollector};
 use super::load::Load;
-use super::migration::{Migration, Progress};
 use super::numbered::Numbered;
 use super::pacing::CompactionPacer;
 use super::preload::preload_new_tables;
@@ -37,8 +36,6 @@ const SLOW_SHARE: f64 = 0.1;
 const SPARE_FACTOR: u64 = 8;
 const ROOM_CHECK: Duration = Duration::from_secs(1);
 const PRELOAD_CHECK: Duration = Duration::from_millis(500);
-/// After each step, a migration pauses this many times as long.
-const MIGRATION_PAUSES: u32 = 4;
 
 /// Dropping this stops and joins the threads, which hold handles on the database.
 pub(super) struct Maintenance {
@@ -51,18 +48,12 @@ pub(super) struct Maintenance {
 impl Maintenance {
     pub fn start(store: &Arc<Store>, pacer: CompactionPacer) -> io::Result<Maintenance> {
         let (flushers, compactors) = (Flushers::start(store, &pacer)?, Compactors::start(store, &pacer)?);
-        let (mut reclaimer, mut polled) = (SpaceReclaimer::new(store.clone(), pacer.clone()), None::<Instant>);
-        let (mut migration, migrated) = (Migration::default(), store.clone());
-        let rewrite = move || {
-            let began = Instant::now();
-            let (progress, took) = (migration.step(&migrated), began.elapsed());
-            if progress != Progress::Moved || polled.is_none_or(|polled| polled.elapsed() >= ROOM_CHECK) {
-                reclaimer.poll(progress == Progress::NeedsSpace);
-                polled = Some(Instant::now());
-            }
-            if progress == Progress::Moved { (took * MIGRATION_PAUSES).min(ROOM_CHECK) } else { ROOM_CHECK }
+        let mut reclaimer = SpaceReclaimer::new(store.clone(), pacer.clone());
+        let reclaim = move || {
+            reclaimer.poll();
+            ROOM_CHECK
         };
-        let rewriting = Repeating::start("kv-reclaim", || rewrite)?;
+        let reclaiming = Repeating::start("kv-reclaim", || reclaim)?;
         let (preloaded, preload_pacer) = (store.clone(), pacer.clone());
         let preload = move || {
             preload_new_tables(&preloaded, &preload_pacer);
@@ -77,7 +68,7 @@ impl Maintenance {
         })?;
         Ok(Maintenance {
             pacer,
-            _threads: [polling, rewriting, preloading],
+            _threads: [polling, reclaiming, preloading],
             _flushers: flushers,
             _compactors: compactors,
         })

@@ -1,131 +1,169 @@
-//! Moves the keys of an older store from `meta` to their [own keyspaces](super::layout), beside other writes.
+//! Brings the data directory of an older release to [`FORMAT_NEW`], before the store serves.
 //!
-//! One batch adds keys to their keyspace and removes them from `meta`. What remains in `meta` is therefore the only
-//! record of progress, and a crash at any moment loses nothing.
+//! Format 3 has the keys of the [added keyspaces](Tree::ADDED) in `meta`. Releases 0.1.4 to 0.1.7 moved them in the
+//! background, so a directory of format 4 or 5 may still have some there. Nothing but this module and
+//! [`rescue`](super::rescue) looks for them.
+//!
+//! 1. Opening the directory and the engine has added what an older release lacks: the keyspaces, the ledger and the
+//!    `progress` file. That release can still open the directory.
+//! 2. All keys that must move are read once. Damage or a lack of disk space ends the start here.
+//! 3. The format is raised, so that no release takes the moved keys for deleted ones.
+//! 4. Each batch adds keys to their keyspace and removes them from `meta`. What remains in `meta` is therefore the only
+//!    record of progress, and a crash at any moment loses nothing.
+//! 5. A compaction of `meta` frees the old copies.
 
 use std::fs::File;
+use std::thread;
+use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::layout::{Layout, MOVED_PREFIXES, Tree};
+use super::compactors::TABLE_BYTES;
+use super::layout::{MOVED_PREFIXES, Tree};
 use super::store::Store;
-use super::{is_corruption, reading_failed};
-use crate::{ScanPage, Space, StorageError};
+use super::{FjallEngine, major, reading_failed};
+use crate::directory::DataDir;
+use crate::identity::FORMAT_NEW;
+use crate::{Engine, ScanPage, Space, StorageError};
 
-/// An empty file.
+/// An empty file. It shows that no key was left in `meta`, which a damaged block can hide later.
 pub(super) const FINISHED_MARKER: &str = "separated";
 
-/// The limits of one step. The last scan may exceed them.
+/// The keys of one batch. A scan also limits their size.
 const STEP_ENTRIES: usize = 256;
-const STEP_BYTES: usize = 256 << 10;
-/// Entries per scan. Each may be large.
-const SCAN_ENTRIES: usize = 16;
-/// The migration leaves this much more free space than other writes need.
-const SPARE_BYTES: u64 = 128 << 20;
+/// Besides the copies, journals, flushes and compactions need this many times their size, up to a limit.
+const WORKING_SPACE_FACTOR: u64 = 3;
+const WORKING_SPACE_BYTES_MAX: u64 = 1 << 30;
+const FLUSH_POLL: Duration = Duration::from_millis(10);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Progress {
-    Moved,
-    /// Only a compaction frees the space of the keys that have been moved.
-    NeedsSpace,
-    Idle,
-}
-
-#[derive(Default)]
-pub(super) struct Migration {
-    /// An index into [`MOVED_PREFIXES`].
-    prefix: usize,
-    after: Option<Bytes>,
-    has_failed: bool,
-}
-
-/// Sends all later writes to the separate keyspaces. Releases up to 0.1.3 would not find them there.
-pub(super) fn begin(store: &Store) {
-    let writer = store.writer();
-    let view = store.view.load_full();
-    let is_moved = |prefix: &&[u8]| {
-        view.newest().page_in(Tree::Meta, prefix, None, 1).is_ok_and(|page| page == ScanPage::default())
-    };
-    if view.layout == Layout::Shared {
-        writer.set_layout(if MOVED_PREFIXES.iter().all(is_moved) { Layout::Separate } else { Layout::Moving });
-    }
-}
-
-/// Like [`begin`], when the database is opened and all its data is durable.
-///
-/// A damaged block of `meta` hides whether keys are left in it, and every scan of the other keyspaces would then have
-/// to read that block. A marker therefore records that none is left.
-pub(super) fn resume(store: &Store) {
+/// Must succeed before the engine is used. It needs no disk space if the directory is current.
+pub(crate) fn run(engine: &FjallEngine, directory: &mut DataDir) -> Result<(), StorageError> {
+    let store = &*engine.store;
     let marker = store.path.join(FINISHED_MARKER);
-    begin(store);
-    let view = store.view.load_full();
-    let is_empty_or_damaged = |prefix: &&[u8]| match view.newest().page_in(Tree::Meta, prefix, None, 1) {
-        Ok(page) => page == ScanPage::default(),
-        Err(error) => is_corruption(&error),
-    };
-    if view.layout == Layout::Separate {
-        if let Err(error) = File::create(&marker) {
-            log::debug!("cannot create {}: {error}", marker.display());
+    if is_finished(store, marker.exists())? {
+        directory.raise_format(FORMAT_NEW)?;
+    } else {
+        let bytes = unmoved_bytes(store)?;
+        if bytes > 0 && store.budget.bytes_free() < bytes_needed(store, bytes) {
+            return Err(lacks_space(store, bytes));
         }
-    } else if marker.exists() && MOVED_PREFIXES.iter().all(is_empty_or_damaged) {
-        store.writer().set_layout(Layout::Separate);
+        directory.raise_format(FORMAT_NEW)?;
+        log::info!("rewriting {} MiB of an older release's data; the node serves afterwards", bytes.div_ceil(1 << 20));
+        move_keys(store, bytes)?;
+        // The marker must not outlive the batches.
+        engine.sync()?;
+        free_old_copies(store)?;
+        log::info!("rewrote the older release's data");
     }
+    if let Err(error) = File::create(&marker) {
+        log::debug!("cannot create {}: {error}", marker.display());
+    }
+    Ok(())
 }
 
-impl Migration {
-    pub fn step(&mut self, store: &Store) -> Progress {
-        if store.view.load().layout != Layout::Moving || self.has_failed {
-            return Progress::Idle;
-        }
-        if store.budget.bytes_free() < store.budget.bytes_wanted().saturating_add(SPARE_BYTES) {
-            return Progress::NeedsSpace;
-        }
-        match self.move_some(store) {
-            Ok(()) => Progress::Moved,
-            Err(StorageError::DiskFull { .. }) => Progress::NeedsSpace,
-            Err(error) => {
-                log::warn!("moving data to separate keyspaces resumes at the next start; no data is affected: {error}");
-                self.has_failed = true;
-                Progress::Idle
-            }
+/// The marker excuses only damage. Keys that can be read still move, since a salvage may have undone their batches.
+fn is_finished(store: &Store, has_marker: bool) -> Result<bool, StorageError> {
+    for prefix in MOVED_PREFIXES {
+        match read_page(store, prefix, None) {
+            Ok(page) if page == ScanPage::default() => {}
+            Ok(_) => return Ok(false),
+            Err(StorageError::Corrupt { .. }) if has_marker => {}
+            // To go on would turn the unreadable keys into absent ones, and nothing would repair those.
+            Err(error) => return Err(error),
         }
     }
+    Ok(true)
+}
 
-    fn move_some(&mut self, store: &Store) -> Result<(), StorageError> {
-        let Some(prefix) = MOVED_PREFIXES.get(self.prefix) else {
-            store.writer().set_layout(Layout::Separate);
-            log::info!("moved the pages, queues and transactional records to separate keyspaces");
-            return Ok(());
-        };
-        let failed = |error: lsm_tree::Error| reading_failed(&store.path, error.into());
-        let (mut entries, mut bytes, mut next) = (vec![], 0, self.after.clone());
-        loop {
-            let page = store.view.load().newest().page_in(Tree::Meta, prefix, next.as_deref(), SCAN_ENTRIES);
-            let page = page.map_err(failed)?;
-            let is_short = page.entries.len() < SCAN_ENTRIES;
-            bytes += page.entries.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
-            entries.extend(page.entries);
-            next = page.next;
-            if is_short || entries.len() >= STEP_ENTRIES || bytes >= STEP_BYTES {
-                break;
-            }
-        }
-        store.throttle.admit(store, bytes as u64)?;
-        let (writer, mut changes) = (store.writer(), vec![]);
-        let view = store.view.load_full();
-        for (key, value) in entries {
-            // Any write since the scan has removed its key from `meta`.
-            if view.newest().get_in(Tree::Meta, &key).map_err(failed)?.is_some() {
-                // A slice would keep its whole block in memory.
-                let [key, value] = [key, value].map(|bytes| Bytes::copy_from_slice(&bytes));
-                changes.push((Layout::Moving.tree_of(Space::Meta, &key), key.clone(), Some(value)));
-                changes.push((Tree::Meta, key, None));
-            }
-        }
-        writer.commit(changes.into_iter())?;
-        store.meter.on_moved(bytes as u64);
-        self.prefix += usize::from(next.is_none());
-        self.after = next;
+/// The disk space that the copies of the remaining keys will take.
+fn unmoved_bytes(store: &Store) -> Result<u64, StorageError> {
+    let mut bytes = 0;
+    for_each_page(store, |entries| {
+        bytes += size_of_entries(&entries);
         Ok(())
+    })?;
+    // The tables are compressed, but may also have keys that have moved already.
+    let view = store.view.load();
+    let meta = view.tree(Tree::Meta);
+    Ok(if meta.sealed == 0 { bytes.min(meta.tables.bytes() + meta.memory_bytes()) } else { bytes })
+}
+
+fn move_keys(store: &Store, mut bytes_left: u64) -> Result<(), StorageError> {
+    for_each_page(store, |entries| {
+        let bytes = size_of_entries(&entries);
+        // Other programs fill the disk too.
+        if store.budget.is_short() {
+            return Err(lacks_space(store, bytes_left));
+        }
+        store.throttle.admit(store, bytes)?;
+        let mut changes = vec![];
+        for (key, value) in entries {
+            // A slice would keep its whole block in memory.
+            let key = Bytes::copy_from_slice(&key);
+            changes.push((Tree::of(Space::Meta, &key), key.clone(), Some(Bytes::copy_from_slice(&value))));
+            changes.push((Tree::Meta, key, None));
+        }
+        store.writer().commit(changes.into_iter())?;
+        store.meter.on_moved(bytes);
+        bytes_left = bytes_left.saturating_sub(bytes);
+        Ok(())
+    })
+}
+
+/// Otherwise each start would scan the old copies and their tombstones.
+fn free_old_copies(store: &Store) -> Result<(), StorageError> {
+    let meta = store.space(Tree::Meta);
+    store.writer().flush(Tree::Meta)?;
+    while meta.sealed_memtable_count() > 0 {
+        store.check()?;
+        thread::sleep(FLUSH_POLL);
+    }
+    if let Err(error) = major::compact(meta, TABLE_BYTES, store.database.visible_seqno()) {
+        log::warn!("the space of the rewritten data will be freed later; no data is affected: {error}");
+    }
+    store.refresh();
+    Ok(())
+}
+
+/// Visits the keys that must move. No page is empty.
+fn for_each_page(
+    store: &Store,
+    mut visit: impl FnMut(Vec<(Bytes, Bytes)>) -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
+    for prefix in MOVED_PREFIXES {
+        let mut next = Some(Bytes::new());
+        while let Some(after) = next {
+            let page = read_page(store, prefix, Some(&after))?;
+            next = page.next;
+            if !page.entries.is_empty() {
+                visit(page.entries)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn read_page(store: &Store, prefix: &[u8], after: Option<&[u8]>) -> Result<ScanPage, StorageError> {
+    let page = store.view.load().newest().page_in(Tree::Meta, prefix, after, STEP_ENTRIES);
+    page.map_err(|error| reading_failed(&store.path, error.into()))
+}
+
+fn size_of_entries(entries: &[(Bytes, Bytes)]) -> u64 {
+    entries.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
+}
+
+fn bytes_needed(store: &Store, unmoved_bytes: u64) -> u64 {
+    let working_bytes = (WORKING_SPACE_FACTOR * unmoved_bytes).min(WORKING_SPACE_BYTES_MAX);
+    store.budget.bytes_wanted().saturating_add(unmoved_bytes + working_bytes)
+}
+
+fn lacks_space(store: &Store, unmoved_bytes: u64) -> StorageError {
+    StorageError::NoSpaceToMigrate {
+        path: store.path.clone(),
+        bytes_needed: bytes_needed(store, unmoved_bytes),
+        bytes_free: store.budget.bytes_free(),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -41,7 +41,7 @@
 //!   `manifest.rs`.
 //!
 //! Each keyspace has its own memtables, and a journal is kept until all its data is flushed. `migration.rs` divides the
-//! data of an older store among the keyspaces.
+//! data of an older store among the keyspaces when it starts.
 
 mod batches;
 mod compactors;
@@ -63,7 +63,7 @@ mod maintenance;
 mod major;
 mod manifest;
 mod memtables;
-mod migration;
+pub(crate) mod migration;
 mod new_ranges;
 mod numbered;
 mod opening;
@@ -107,7 +107,7 @@ use ::fjall::{Error, Keyspace, LsmError};
 use bytes::Bytes;
 use kv_core::sync::lock;
 
-use self::layout::{Layout, Tree};
+use self::layout::Tree;
 use self::maintenance::Maintenance;
 use self::ranges::{EngineSnapshot, Viewed};
 use self::reserve::Reserve;
@@ -152,11 +152,6 @@ impl FjallEngine {
     /// batches, but corruption of those synced just before it looks the same. Zero after a clean shutdown.
     pub fn discarded_bytes(&self) -> u64 {
         self.discarded_bytes
-    }
-
-    /// Starts using a keyspace for each pattern of writes. Releases up to 0.1.3 must not open the database afterwards.
-    pub(crate) fn separate_keyspaces(&self) {
-        migration::begin(&self.store);
     }
 }
 
@@ -213,8 +208,7 @@ impl Engine for FjallEngine {
     }
 
     fn ingest(&self, space: Space, prefix: &[u8], entries: SortedEntries) -> Result<(), StorageError> {
-        let tree = self.store.view.load().layout.tree_of(space, prefix);
-        self.ingest_tables(tree, entries)
+        self.ingest_tables(Tree::of(space, prefix), entries)
     }
 
     fn sync(&self) -> Result<(), StorageError> {
@@ -287,7 +281,6 @@ impl Engine for FjallEngine {
             backlog_bytes: view.trees.iter().map(|tree| tree.tables.level_bytes[0]).sum(),
             pressure_percent: (throttle::pressure(&view, &store.memtables) * 100.0).ceil() as u64,
             throttled_batches: store.throttle.batches(),
-            is_migrating: view.layout == Layout::Moving,
             is_damaged: store.integrity.damage().is_some(),
         }
     }
@@ -329,8 +322,6 @@ fn is_malformed_file(error: &io::Error) -> bool {
 
 #[cfg(test)]
 mod damage;
-#[cfg(test)]
-mod migration_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

@@ -22,8 +22,8 @@ use super::store::Store;
 use super::syncs::Syncs;
 use super::workers::{WORKERS, with_low_priority};
 use super::{
-    FjallEngine, MEMTABLE_BYTES_DEFAULT, Settings, cut, descriptors, manifest, memtables, migration, reading_failed,
-    strays, versions,
+    FjallEngine, MEMTABLE_BYTES_DEFAULT, Settings, cut, descriptors, manifest, memtables, reading_failed, strays,
+    versions,
 };
 use crate::file_lock::LockedFile;
 use crate::{StorageError, disk};
@@ -38,17 +38,18 @@ const LOCK_FILE: &str = "lock";
 const JOURNALS_BYTES_MAX: u64 = 2 * memtables::AGE_BYTES_MAX;
 
 impl FjallEngine {
-    /// Opens the database in the directory `path`, or creates one if that is absent or empty.
+    /// Opens the database in the directory `path`, or creates one if that is absent or empty. The database
+    /// of an older release must be opened by its [home](crate::home::disk::DiskHome), which migrates it.
     pub fn open(path: &Path, settings: &Settings) -> Result<FjallEngine, StorageError> {
         FjallEngine::open_with(path, settings, MEMTABLE_BYTES_DEFAULT, false, false)
     }
 
-    /// `is_separated` says that [`FjallEngine::separate_keyspaces`] applies, also to earlier starts.
+    /// With `may_add_keyspaces`, those that format 3 lacks are created. Otherwise their absence is damage.
     pub(crate) fn open_with(
         path: &Path,
         settings: &Settings,
         memtable_bytes: u64,
-        is_separated: bool,
+        may_add_keyspaces: bool,
         was_clean: bool,
     ) -> Result<FjallEngine, StorageError> {
         let exists = refuse_incomplete(path)?;
@@ -60,7 +61,7 @@ impl FjallEngine {
             if let Some(outdated) = versions::find_outdated(path)?.into_iter().next() {
                 return Err(outdated);
             }
-            manifest::verify(path, !is_separated)?;
+            manifest::verify(path, may_add_keyspaces)?;
             extents = journals.repair(path, was_clean)?;
         }
         let is_inconsistent = cut::is_inconsistent(path)?;
@@ -79,7 +80,8 @@ impl FjallEngine {
         let database = with_low_priority(|| builder.open()).map_err(failed)?;
         let discarded_bytes = journals.discarded_bytes()?;
         let space = |tree: Tree| {
-            if exists && (is_separated || !Tree::ADDED.contains(&tree)) && !database.keyspace_exists(tree.name()) {
+            let may_be_new = !exists || may_add_keyspaces && Tree::ADDED.contains(&tree);
+            if !may_be_new && !database.keyspace_exists(tree.name()) {
                 return Err(StorageError::corrupt(path, format!("its key space {:?} is missing", tree.name())));
             }
             database.keyspace(tree.name(), layout::options).map_err(failed)
@@ -96,9 +98,6 @@ impl FjallEngine {
         let store = Arc::new(Store::new(path.into(), database, spaces, ledger, budget, memtable_bytes));
         if is_inconsistent {
             store.integrity.report(path, &"a salvaged journal lacks writes that later ones may depend on");
-        }
-        if is_separated || Tree::ADDED.iter().any(|tree| !store.view.load().tree(*tree).is_empty()) {
-            migration::resume(&store);
         }
         Ok(FjallEngine {
             _maintenance: with_low_priority(|| Maintenance::start(&store, pacer)).map_err(at_path)?,

@@ -117,9 +117,8 @@ impl SpaceReclaimer {
         }
     }
 
-    /// Starts or continues an attempt if one is needed. Call it once a second. `is_awaited` says that a migration waits
-    /// for the space of what it has moved.
-    pub fn poll(&mut self, is_awaited: bool) {
+    /// Starts or continues an attempt if one is needed. Call it once a second.
+    pub fn poll(&mut self) {
         let store = self.store.clone();
         store.refresh();
         let (reading, journals) = (store.meter.read(), store.database.journal_count());
@@ -134,7 +133,7 @@ impl SpaceReclaimer {
         }
         let was_pending = self.is_pending;
         if was_pending {
-            self.compact(written_per_s, is_awaited);
+            self.compact(written_per_s);
         }
         // The engine reports a failure to the next write.
         drop(watermark::restore(&store));
@@ -154,9 +153,8 @@ impl SpaceReclaimer {
         let usage = Usage { size: self.measured.0, in_tables, garbage: reading.garbage, written_per_s, free };
         // A compaction would rewrite data that is about to be removed as well.
         let is_emptying = replaced_per_s > written_per_s && replaced_per_s * WRITE_SECONDS > reading.garbage;
-        self.is_pending = usage.needs_compaction() && !is_emptying
-            || is_short && reading.batches != self.compacted_batches
-            || is_awaited && usage.is_significant(reading.garbage);
+        self.is_pending =
+            usage.needs_compaction() && !is_emptying || is_short && reading.batches != self.compacted_batches;
         if self.is_pending || journals > 1 && usage.is_significant(reading.replaced - self.flushed.replaced) {
             self.flushed = reading;
             if let Err(error) = Tree::ALL.into_iter().try_for_each(|tree| store.writer().flush(tree)) {
@@ -175,14 +173,14 @@ impl SpaceReclaimer {
         }
     }
 
-    fn compact(&mut self, written_per_s: u64, is_awaited: bool) {
+    fn compact(&mut self, written_per_s: u64) {
         let store = self.store.clone();
         let is_compacting = store.database.active_compactions() + store.compactions.load(Relaxed) > 0;
         // While a snapshot is open, as during a backup, the old tables could not be deleted anyway.
         if store.view.load().is_flushing() || is_compacting || store.has_snapshots() {
             return;
         }
-        if !is_awaited && !store.budget.is_short() && self.compact_logs(written_per_s) {
+        if !store.budget.is_short() && self.compact_logs(written_per_s) {
             self.is_pending = false;
             self.last = Some(Instant::now());
             return;
@@ -236,8 +234,10 @@ impl SpaceReclaimer {
 #[cfg(test)]
 mod tests {
     use ::fjall::AbstractTree;
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
 
-    use super::super::tests::{open, until};
+    use super::super::tests::{flush, open, until};
     use super::*;
     use crate::{Batch, Engine, Space};
 
@@ -250,17 +250,24 @@ mod tests {
         let engine = open(dir.path());
         let (store, batch) = (&engine.store, Batch { changes: vec![(Space::Objects, "key".into(), Some("1".into()))] });
         let mut reclaimer = SpaceReclaimer::new(store.clone(), CompactionPacer::new(store.budget.clone()));
+        // Only the garbage of tables is worth a compaction.
+        let incompressible = Vec::from_iter(StdRng::seed_from_u64(1).random_iter::<u8>().take(2 * MIB as usize));
+        engine.apply(Batch { changes: vec![(Space::Objects, "key".into(), Some(incompressible.into()))] }).unwrap();
+        flush(&engine, Tree::Objects);
         let running_flush = store.space(Tree::Objects).tree.get_flush_lock();
         engine.apply(batch.clone()).unwrap();
         store.writer().flush(Tree::Objects).unwrap();
         engine.apply(batch).unwrap();
         engine.note_replaced(GIB);
-        reclaimer.poll(true);
+        // The first polls take the sudden garbage for a deletion that is still running.
+        for _ in 0..=reclaimer.replaced.len() {
+            reclaimer.poll();
+        }
         let pressure_percent = engine.usage().pressure_percent;
         drop(running_flush);
         assert_eq!(pressure_percent, 0);
         until("the attempt begins", || {
-            reclaimer.poll(true);
+            reclaimer.poll();
             reclaimer.is_pending
         });
     }

@@ -25,7 +25,7 @@ use bytes::Bytes;
 
 use self::journals::JournalIndex;
 use self::tables::Tables;
-use super::layout::{Layout, Tree};
+use super::layout::Tree;
 use super::numbered::number;
 use super::{cut, is_journal, manifest, versions, watermark};
 use crate::{Ranges, ScanPage, Space, StorageError};
@@ -53,7 +53,7 @@ fn space_of(keyspace: u64) -> Option<Space> {
 /// Whether a shard has stored this in place of a value that it could not compute from a damaged one. It counts as a
 /// removal, so that [`DamagedDatabase::with_removed`] finds an intact copy of the earlier value.
 fn is_placeholder(key: &[u8], value: &[u8]) -> bool {
-    value == LOST_VALUE && Layout::Separate.tree_of(Space::Meta, key) == Tree::Records
+    value == LOST_VALUE && Tree::of(Space::Meta, key) == Tree::Records
 }
 
 /// One version of a key in a table.

@@ -12,7 +12,7 @@ use kv_core::sync::lock;
 use super::flushers::IdleFlushers;
 use super::garbage::GarbageMeter;
 use super::integrity::Integrity;
-use super::layout::{Layout, Tree};
+use super::layout::Tree;
 use super::ledger::Ledger;
 use super::memtables::MemtableLimits;
 use super::origin::{Fingerprint, KnownBatch};
@@ -60,7 +60,7 @@ impl Store {
         memory: u64,
     ) -> Store {
         let trees = spaces.each_ref().map(|space| Arc::new(TreeView::capture(space, None)));
-        let view = View { trees, layout: Layout::Shared, seqno: database.seqno().into() };
+        let view = View { trees, seqno: database.seqno().into() };
         // A lost estimate only delays a compaction.
         let garbage = view.newest().get_in(Tree::Meta, super::garbage::KEY).ok().flatten();
         Store {
@@ -105,7 +105,7 @@ impl Store {
         let view = self.view.load_full();
         let outdated = Tree::ALL.map(|tree| view.tree(tree).is_outdated(self.space(tree)));
         if outdated.contains(&true) {
-            self.writer().publish(outdated, None);
+            self.writer().publish(outdated);
         }
     }
 
@@ -142,12 +142,7 @@ pub(super) struct Writer<'a> {
 
 impl Writer<'_> {
     pub fn apply(&self, batch: Batch) -> Result<(), StorageError> {
-        let layout = self.store.view.load().layout;
-        self.commit(batch.changes.into_iter().flat_map(|(space, key, value)| {
-            let tree = layout.tree_of(space, &key);
-            let unmoved = layout.may_be_unmoved(tree).then(|| (Tree::Meta, key.clone(), None));
-            std::iter::once((tree, key, value)).chain(unmoved)
-        }))
+        self.commit(batch.changes.into_iter().map(|(space, key, value)| (Tree::of(space, &key), key, value)))
     }
 
     /// All changes share a sequence number; of two changes to one key, the later wins.
@@ -180,7 +175,7 @@ impl Writer<'_> {
         let is_rotated = |tree: Tree| is_changed[tree as usize] && view.tree(tree).lacks_memtable(store.space(tree));
         let rotated = Tree::ALL.map(is_rotated);
         match rotated.contains(&true) {
-            true => self.publish(rotated, None),
+            true => self.publish(rotated),
             false => view.seqno.store(store.database.seqno(), Ordering::Release),
         }
         let full = store.memtables.due_for_flush(&store.view.load());
@@ -194,12 +189,8 @@ impl Writer<'_> {
         store.flushers.seal(space, tree, rotate)?;
         store.watermarks.on_flush(tree, store.view.load().tree(tree).memtables[0].get_highest_seqno());
         store.memtables.on_flush(&store.view.load(), tree);
-        self.publish(Tree::ALL.map(|other| other == tree), None);
+        self.publish(Tree::ALL.map(|other| other == tree));
         Ok(())
-    }
-
-    pub fn set_layout(&self, layout: Layout) {
-        self.publish([false; Tree::ALL.len()], Some(layout));
     }
 
     /// See [`crate::Engine::note_new_prefix`].
@@ -207,26 +198,26 @@ impl Writer<'_> {
         let Some(range) = key_range(prefix, None) else { return };
         let old = self.store.view.load_full();
         let mut trees = old.trees.clone();
-        for tree in old.layout.trees_of(space, prefix) {
+        for tree in Tree::of_prefix(space, prefix) {
             let mut view = TreeView::capture(self.store.space(tree), Some(old.tree(tree)));
             view.add_new_range(range.clone());
             trees[tree as usize] = Arc::new(view);
         }
-        self.replace_view(trees, old.layout);
+        self.replace_view(trees);
     }
 
-    fn publish(&self, is_outdated: [bool; Tree::ALL.len()], layout: Option<Layout>) {
+    fn publish(&self, is_outdated: [bool; Tree::ALL.len()]) {
         let old = self.store.view.load_full();
         let trees = Tree::ALL.map(|tree| match is_outdated[tree as usize] {
             true => Arc::new(TreeView::capture(self.store.space(tree), Some(old.tree(tree)))),
             false => old.trees[tree as usize].clone(),
         });
-        self.replace_view(trees, layout.unwrap_or(old.layout));
+        self.replace_view(trees);
     }
 
-    fn replace_view(&self, trees: [Arc<TreeView>; Tree::ALL.len()], layout: Layout) {
+    fn replace_view(&self, trees: [Arc<TreeView>; Tree::ALL.len()]) {
         let seqno = self.store.database.seqno().into();
-        let old = self.store.view.swap(Arc::new(View { trees, layout, seqno }));
+        let old = self.store.view.swap(Arc::new(View { trees, seqno }));
         lock(&self.store.retired).push(old);
     }
 }

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::layout::{Layout, Tree};
+use super::layout::Tree;
 use super::store::Store;
 use super::throttle::YOUNG_RUNS_MAX;
 use crate::StorageError;
@@ -19,7 +19,7 @@ const UNUSED_KEY: &[u8] = b"\0";
 pub(super) fn release_journals(store: &Store) -> Result<(), StorageError> {
     let writer = store.writer();
     let view = store.view.load_full();
-    for tree in Tree::ALL.into_iter().filter(|tree| view.layout != Layout::Shared || !Tree::ADDED.contains(tree)) {
+    for tree in Tree::ALL {
         let is_idle = view.tree(tree).memory_bytes() == 0 && view.tree(tree).tables.young_runs < YOUNG_RUNS_MAX;
         if is_idle && matches!(view.newest().get_in(tree, UNUSED_KEY), Ok(None)) {
             writer.commit(std::iter::once((tree, Bytes::from_static(UNUSED_KEY), None)))?;

@@ -20,7 +20,7 @@ impl conformance::Opener for Directory {
     }
 
     fn open(&self) -> Arc<dyn Engine> {
-        Arc::new(open_separated(self.0.path(), MEMTABLE_BYTES_DEFAULT))
+        Arc::new(open(self.0.path()))
     }
 }
 
@@ -28,13 +28,12 @@ conformance::suite!(Directory);
 
 const SETTINGS: Settings = Settings { cache_bytes: 1 << 20, reserve_bytes: 0 };
 
-/// With the layout of release 0.1.3.
 pub(super) fn open(path: &Path) -> FjallEngine {
     FjallEngine::open(path, &SETTINGS).unwrap()
 }
 
-pub(super) fn open_separated(path: &Path, memtable_bytes: u64) -> FjallEngine {
-    FjallEngine::open_with(path, &SETTINGS, memtable_bytes, true, false).unwrap()
+pub(super) fn open_with_memory(path: &Path, memtable_bytes: u64) -> FjallEngine {
+    FjallEngine::open_with(path, &SETTINGS, memtable_bytes, false, false).unwrap()
 }
 
 pub(super) fn until(what: &str, mut is_done: impl FnMut() -> bool) {
@@ -199,7 +198,7 @@ fn a_failure_in_the_background_poisons() {
 #[test]
 fn a_snapshot_without_queues_does_not_keep_their_memtables() {
     let dir = tempfile::tempdir().unwrap();
-    let (engine, mut batch) = (open_separated(dir.path(), MEMTABLE_BYTES_DEFAULT), Batch::default());
+    let (engine, mut batch) = (open(dir.path()), Batch::default());
     batch.put(Space::Meta, &b"reap/1"[..], vec![1; 100_000]);
     batch.put(Space::Meta, &b"pages/1"[..], vec![1; 1000]);
     engine.apply(batch).unwrap();

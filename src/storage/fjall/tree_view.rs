@@ -162,10 +162,6 @@ impl TreeView {
         self.fallback.is_some()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.sealed == 0 && self.memtables[0].is_empty() && self.tables.runs.is_empty()
-    }
-
     /// Ignores the batches from `seqno` on.
     pub fn get(&self, key: &[u8], seqno: SeqNo, mode: ReadMode) -> Result<Option<Bytes>> {
         let newest = match &self.fallback {

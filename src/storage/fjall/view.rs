@@ -11,7 +11,7 @@ use ::fjall::SeqNo;
 use bytes::Bytes;
 use lsm_tree::Result;
 
-use super::layout::{Layout, Tree};
+use super::layout::Tree;
 use super::table_reader::ReadMode;
 use super::tree_view::TreeView;
 use crate::{ScanPage, Space, key_range};
@@ -22,7 +22,6 @@ const PAGE_BYTES_DEFAULT: usize = 1 << 20;
 pub(super) struct View {
     /// In the order of [`Tree::ALL`].
     pub trees: [Arc<TreeView>; Tree::ALL.len()],
-    pub layout: Layout,
     /// The batches before this one are complete, and `trees` has them.
     pub seqno: AtomicU64,
 }
@@ -41,7 +40,7 @@ impl View {
     pub fn without(&self, tree: Tree) -> View {
         let mut trees = self.trees.clone();
         trees[tree as usize] = Arc::default();
-        View { trees, layout: self.layout, seqno: self.newest().seqno.into() }
+        View { trees, seqno: self.newest().seqno.into() }
     }
 
     pub fn memtable_bytes(&self) -> u64 {
@@ -71,12 +70,7 @@ pub(super) struct Reader<'a> {
 
 impl Reader<'_> {
     pub fn get(self, space: Space, key: &[u8], mode: ReadMode) -> Result<Option<Bytes>> {
-        let tree = self.view.layout.tree_of(space, key);
-        let get_in = |tree| self.view.tree(tree).get(key, self.seqno, mode);
-        match get_in(tree)? {
-            None if self.view.layout.may_be_unmoved(tree) => get_in(Tree::Meta),
-            found => Ok(found),
-        }
+        self.view.tree(Tree::of(space, key)).get(key, self.seqno, mode)
     }
 
     pub fn get_in(self, tree: Tree, key: &[u8]) -> Result<Option<Bytes>> {
@@ -96,7 +90,7 @@ impl Reader<'_> {
 
     /// See [`crate::Ranges::scan_page`].
     pub fn page(self, space: Space, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<ScanPage> {
-        let mut pages = self.view.layout.trees_of(space, prefix).map(|tree| self.page_in(tree, prefix, after, limit));
+        let mut pages = Tree::of_prefix(space, prefix).map(|tree| self.page_in(tree, prefix, after, limit));
         let first = pages.next().transpose()?.unwrap_or_default();
         pages.try_fold(first, |merged, page| Ok(merge(merged, page?, limit)))
     }

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::pacing::CompactionPacer;
-use super::tests::{flush, open_separated, until};
+use super::tests::{flush, open_with_memory, until};
 use super::tree_view::SKIPPED_MAX;
 use super::*;
 
@@ -24,7 +24,7 @@ fn write(engine: &FjallEngine, space: Space, keys: impl IntoIterator<Item = u32>
 fn no_read_sees_part_of_a_batch() {
     const KEYS: u32 = 200;
     let dir = tempfile::tempdir().unwrap();
-    let (engine, is_done) = (open_separated(dir.path(), MIB), AtomicBool::new(false));
+    let (engine, is_done) = (open_with_memory(dir.path(), MIB), AtomicBool::new(false));
     write(&engine, Space::Objects, 0..KEYS, Some(&0u32.to_be_bytes()));
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -43,7 +43,7 @@ fn no_read_sees_part_of_a_batch() {
 #[test]
 fn a_snapshot_keeps_its_data_but_no_later_memtable() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = open_separated(dir.path(), 2 * MIB);
+    let engine = open_with_memory(dir.path(), 2 * MIB);
     write(&engine, Space::Objects, 0..100, Some(b"old"));
     let snapshot = engine.snapshot().unwrap();
     (0..300).for_each(|_| write(&engine, Space::Objects, 0..100, Some(&[7; 1000])));
@@ -59,7 +59,7 @@ fn a_snapshot_keeps_its_data_but_no_later_memtable() {
 #[test]
 fn a_page_passes_a_bounded_number_of_tombstones() {
     let dir = tempfile::tempdir().unwrap();
-    let (engine, removed) = (open_separated(dir.path(), 64 * MIB), 3 * SKIPPED_MAX as u32);
+    let (engine, removed) = (open_with_memory(dir.path(), 64 * MIB), 3 * SKIPPED_MAX as u32);
     write(&engine, Space::Hints, 0..removed, None);
     write(&engine, Space::Hints, [removed], Some(b"live"));
     let first = engine.scan_page(Space::Hints, b"", None, 2).unwrap();
@@ -74,7 +74,7 @@ fn a_page_passes_a_bounded_number_of_tombstones() {
 #[test]
 fn a_backlog_is_compacted_without_further_writes() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = open_separated(dir.path(), 64 * MIB);
+    let engine = open_with_memory(dir.path(), 64 * MIB);
     for round in 0..2 * throttle::YOUNG_RUNS_MAX as u8 {
         write(&engine, Space::Objects, 0..100, Some(&[round]));
         engine.store.writer().flush(Tree::Objects).unwrap();
@@ -87,7 +87,7 @@ fn a_backlog_is_compacted_without_further_writes() {
 #[test]
 fn steps_reclaim_garbage_and_leave_other_tables_alone() {
     let dir = tempfile::tempdir().unwrap();
-    let (engine, table_bytes) = (open_separated(dir.path(), 64 * MIB), 64 << 10);
+    let (engine, table_bytes) = (open_with_memory(dir.path(), 64 * MIB), 64 << 10);
     let pacer = CompactionPacer::new(engine.store.budget.clone());
     let mut rng = StdRng::seed_from_u64(1);
     (0..4000).for_each(|key| write(&engine, Space::Objects, [key], Some(&rng.random::<[u8; 500]>())));
@@ -111,7 +111,7 @@ fn random_changes_match_a_map_across_flushes_and_restarts() {
     let (dir, mut rng, mut model) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(2), BTreeMap::new());
     let prefixes: [&[u8]; 5] = [b"a", b"pages/", b"reap/", b"groups/1234567812345678d", b"groups/1234567812345678l"];
     for _ in 0..4 {
-        let engine = open_separated(dir.path(), MIB / 4);
+        let engine = open_with_memory(dir.path(), MIB / 4);
         for _ in 0..500 {
             let mut key = || Bytes::from([prefixes[rng.random_range(0..5)], &[rng.random()]].concat());
             let (keys, probe) = ([(); 8].map(|()| key()), key());
@@ -155,7 +155,7 @@ fn a_long_scan_bypasses_the_block_cache() {
 #[test]
 fn the_first_block_of_a_repeated_scan_is_cached() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = open_separated(dir.path(), 64 * MIB);
+    let engine = open_with_memory(dir.path(), 64 * MIB);
     write(&engine, Space::Objects, 0..10, Some(&[1; 100_000]));
     flush(&engine, Tree::Objects);
     (0..20).for_each(|_| assert_eq!(engine.scan(Space::Objects, b"", None, 5).unwrap().len(), 5));
@@ -165,7 +165,7 @@ fn the_first_block_of_a_repeated_scan_is_cached() {
 #[test]
 fn large_values_end_a_page_and_are_not_prefetched() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = open_separated(dir.path(), 64 * MIB);
+    let engine = open_with_memory(dir.path(), 64 * MIB);
     let mut incompressible = vec![0; MIB as usize];
     StdRng::seed_from_u64(1).fill(&mut incompressible[..]);
     write(&engine, Space::Objects, [0, 3], Some(b"small"));

@@ -58,7 +58,7 @@ pub(super) fn restore(store: &Store) -> Result<(), StorageError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{flush, open_separated, until};
+    use super::super::tests::{flush, open_with_memory, until};
     use super::*;
     use crate::{Batch, Engine, Ranges, Space};
 
@@ -73,7 +73,7 @@ mod tests {
             (Tree::Queues, Space::Meta, "groups/1234567812345678l1"),
         ];
         let dir = tempfile::tempdir().unwrap();
-        let engine = open_separated(dir.path(), MEMTABLE_BYTES);
+        let engine = open_with_memory(dir.path(), MEMTABLE_BYTES);
         for (tree, space, key) in keys {
             for value in [Some(vec![0; 1 << 20].into()), None] {
                 engine.apply(Batch { changes: vec![(space, key.into(), value)] }).unwrap();
@@ -83,7 +83,7 @@ mod tests {
         }
         drop(engine);
 
-        let engine = open_separated(dir.path(), MEMTABLE_BYTES);
+        let engine = open_with_memory(dir.path(), MEMTABLE_BYTES);
         assert!(engine.usage().memtable_bytes < 1 << 20, "{:?}", engine.usage());
         assert_eq!(engine.scan(Space::Objects, b"", None, 1).unwrap(), []);
     }
@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn a_sequence_number_that_has_fallen_is_restored() {
         let dir = tempfile::tempdir().unwrap();
-        let engine = open_separated(dir.path(), 64 << 20);
+        let engine = open_with_memory(dir.path(), 64 << 20);
         let space = engine.store.space(Tree::Objects);
         // As in a large keyspace, no watermark follows the removal.
         space.insert("key", "value").unwrap();

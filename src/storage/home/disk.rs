@@ -8,7 +8,7 @@ use kv_core::id::{ClusterId, NodeId, StoreId};
 
 use super::{FreeSpace, Home, Identity, Joined, JournalCut, coordination, holdings, release};
 use crate::directory::{DataDir, ENGINE, Expected, Note};
-use crate::fjall::{self, FjallEngine, Settings, cut, salvage};
+use crate::fjall::{self, FjallEngine, Settings, cut, migration, salvage};
 use crate::identity::FORMAT_OF_KEYSPACES;
 use crate::{Engine, StorageError, disk};
 
@@ -74,6 +74,16 @@ impl DiskHome {
     /// The path of the coordination database, for offline tools.
     pub fn coordination_file(&self) -> PathBuf {
         self.directory.coordination_file()
+    }
+
+    fn open_and_migrate(&mut self) -> Result<FjallEngine, StorageError> {
+        let may_add_keyspaces = self.identity().format < FORMAT_OF_KEYSPACES;
+        let was_clean = self.was_clean();
+        let engine = self.directory.open_engine(|path| {
+            FjallEngine::open_with(path, &self.settings, self.memtable_bytes, may_add_keyspaces, was_clean)
+        })?;
+        migration::run(&engine, &mut self.directory).map_err(|error| self.directory.at_stake(error))?;
+        Ok(engine)
     }
 }
 
@@ -176,11 +186,7 @@ impl Home for DiskHome {
         if let Some(engine) = &self.engine {
             return Ok(engine.clone());
         }
-        let memtable_bytes = self.memtable_bytes;
-        let is_separated = self.identity().format >= FORMAT_OF_KEYSPACES;
-        let was_clean = self.was_clean();
-        let open = |path: &Path| FjallEngine::open_with(path, &self.settings, memtable_bytes, is_separated, was_clean);
-        let engine = self.directory.open_engine(open);
+        let engine = self.open_and_migrate();
         self.has_open_failed = engine.is_err();
         self.can_salvage = engine.as_ref().is_err_and(StorageError::is_journal_damage);
         let engine = engine?;
@@ -223,18 +229,9 @@ impl Home for DiskHome {
     }
 
     fn raise_format(&mut self, format: u64) -> Result<(), StorageError> {
-        let before = self.identity().format;
-        if before >= format {
-            return Ok(());
-        }
-        // Opening creates the keyspaces that format 4 requires.
+        // A later format promises the keyspaces, which opening adds to a directory of format 3.
         self.open_engine()?;
-        self.directory.raise_format(format)?;
-        if let Some(engine) = self.engine.as_ref().filter(|_| before < FORMAT_OF_KEYSPACES) {
-            engine.separate_keyspaces();
-        }
-        log::info!("upgraded the data directory to format {format}, which earlier releases cannot open");
-        Ok(())
+        self.directory.raise_format(format)
     }
 
     fn free_space(&self) -> FreeSpace {

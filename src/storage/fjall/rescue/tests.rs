@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use super::super::tests::{flush, open_separated};
-use super::super::{MEMTABLE_BYTES_DEFAULT, batches};
+use super::super::batches;
+use super::super::tests::{flush, open};
 use super::*;
 use crate::{Batch, Engine};
 
@@ -30,7 +30,7 @@ fn write(engine: &dyn Engine, round: u32, expected: &mut Map) {
 
 /// The first `flushed` rounds each get a table.
 fn create(path: &Path, flushed: u32) -> Map {
-    let engine = open_separated(path, MEMTABLE_BYTES_DEFAULT);
+    let engine = open(path);
     let mut expected = Map::new();
     for round in 0..3 {
         write(&engine, round, &mut expected);
@@ -40,7 +40,7 @@ fn create(path: &Path, flushed: u32) -> Map {
     }
     drop(engine);
     // This cuts the journal to its data.
-    drop(open_separated(path, MEMTABLE_BYTES_DEFAULT));
+    drop(open(path));
     expected
 }
 
@@ -128,7 +128,7 @@ fn the_input_of_a_finished_compaction_brings_no_key_back() {
     let expected = create(dir.path(), 3);
     let oldest = tables(dir.path()).into_iter().min_by_key(|path| number(path)).unwrap();
     let content = fs::read(&oldest).unwrap();
-    let engine = open_separated(dir.path(), MEMTABLE_BYTES_DEFAULT);
+    let engine = open(dir.path());
     engine.store.space(Tree::Objects).tree.major_compact(u64::MAX, SeqNo::MAX).unwrap();
     drop(engine);
     fs::write(oldest, content).unwrap();
