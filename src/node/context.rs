@@ -141,7 +141,7 @@ async fn open(
         let mut home = lock(&home);
         let engine = journal_cut::open_engine(&mut **home, &view)?;
         let was_clean = home.was_clean();
-        let saved_trees = SavedTrees::take(&*engine, home.identity().start, was_clean)?;
+        let saved_trees = SavedTrees::take(&*engine, home.identity().start)?;
         let hints = Arc::new(HintGauge::count(&*engine, hint_budget)?);
         Ok(OpenStorage { engine, free_space: home.free_space(), was_clean, saved_trees, hints })
     };

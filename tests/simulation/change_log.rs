@@ -41,7 +41,7 @@ pub fn damage(store: StoreId, start: u64, engine: &dyn Engine) {
 
 /// Records each wrong tree that the start after `start` would recover. The engine must pass after any batch.
 pub fn audit(store: StoreId, start: u64, engine: &dyn Engine, recorder: &Recorder) {
-    for (partition, tree) in Recovered::read(engine, start, false).expect("an open engine").trees {
+    for (partition, tree) in Recovered::read(engine, start).expect("an open engine").trees {
         let records =
             engine.scan(Space::Objects, &partition.0.to_be_bytes(), None, usize::MAX).expect("an open engine");
         let (mut leaves, mut bytes) = (Leaves::new(tree.leaves.count()), 0);

@@ -67,8 +67,9 @@ impl SavedTrees {
     ///
     /// # Errors
     /// The engine cannot be read.
-    pub fn take(engine: &dyn Engine, start: u64, was_clean: bool) -> Result<SavedTrees, StorageError> {
-        let (found, mut removals) = (Recovered::read(engine, start.wrapping_sub(1), was_clean)?, Batch::default());
+    pub fn take(engine: &dyn Engine, start: u64) -> Result<SavedTrees, StorageError> {
+        let found = Recovered::read(engine, start.wrapping_sub(1))?;
+        let mut removals = Batch::default();
         for prefix in [PREFIX, change_log::PREFIX] {
             visit(engine, prefix, |key, value| {
                 engine.note_replaced((key.len() + value.len()) as u64);
@@ -98,7 +99,7 @@ impl SavedTrees {
 
 impl Recovered {
     /// `start` must be the last start that has written to the engine.
-    pub fn read(engine: &dyn Engine, start: u64, was_clean: bool) -> Result<Recovered, StorageError> {
+    pub fn read(engine: &dyn Engine, start: u64) -> Result<Recovered, StorageError> {
         let (mut recovered, mut checkpoints) = (Recovered::default(), BTreeMap::new());
         if engine.has_partial_batches() {
             return Ok(recovered);
@@ -107,9 +108,6 @@ impl Recovered {
             let Some(partition) = partition_of(&key[PREFIX.len()..]) else { return };
             if let Ok(checkpoint) = msgpack::decode::<Checkpoint>(value) {
                 checkpoints.extend((checkpoint.log.start == start).then_some((partition, checkpoint)));
-            } else if let Ok((saved_by, tree)) = msgpack::decode::<(u64, TreeContents)>(value) {
-                // Releases up to 0.1.3 have no log, and save their trees as the last write of a clean shutdown.
-                recovered.trees.extend((was_clean && saved_by == start).then_some((partition, tree)));
             }
         })?;
         for id in BTreeSet::from_iter(checkpoints.values().map(|checkpoint| checkpoint.log)) {

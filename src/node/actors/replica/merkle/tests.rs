@@ -10,7 +10,6 @@ use kv_storage::{Engine, Ranges, Space};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::saved::Checkpoint;
 use super::trees::TreeContents;
 use super::*;
 use crate::actors::replica::{Budget, KeyCache};
@@ -128,7 +127,7 @@ impl Model {
 
     /// Returns the number of trees that a crash would leave.
     fn check_recovery(&self) -> usize {
-        let (recovered, scanned) = (Recovered::read(&self.engine, START, false).unwrap().trees, self.scanned());
+        let (recovered, scanned) = (Recovered::read(&self.engine, START).unwrap().trees, self.scanned());
         recovered.iter().for_each(|(partition, tree)| assert_eq!(*tree, scanned[partition]));
         recovered.len()
     }
@@ -141,8 +140,8 @@ impl Model {
         self.engine.apply(Batch { changes: vec![(Space::Meta, key.to_vec().into(), value)] }).unwrap();
     }
 
-    fn start(&self, start: u64, was_clean: bool) -> BTreeMap<Partition, TreeContents> {
-        SavedTrees::take(&self.engine, start, was_clean).unwrap().split_off(|_| true).trees
+    fn start(&self, start: u64) -> BTreeMap<Partition, TreeContents> {
+        SavedTrees::take(&self.engine, start).unwrap().split_off(|_| true).trees
     }
 }
 
@@ -195,7 +194,7 @@ fn a_missing_or_torn_entry_never_gives_a_wrong_tree() {
 fn only_the_next_start_recovers_the_trees() {
     for (start, is_next) in [(START, false), (START + 1, true), (START + 2, false)] {
         let model = Model::after_writes(100);
-        assert_eq!(model.start(start, false), if is_next { model.scanned() } else { BTreeMap::new() });
+        assert_eq!(model.start(start), if is_next { model.scanned() } else { BTreeMap::new() });
         assert_eq!(model.metadata(b""), []);
     }
 }
@@ -204,18 +203,7 @@ fn only_the_next_start_recovers_the_trees() {
 fn a_full_disk_does_not_prevent_startup() {
     let model = Model::after_writes(100);
     model.disk.set_full(true);
-    assert_eq!(model.start(START + 1, false), model.scanned());
+    assert_eq!(model.start(START + 1), model.scanned());
     model.disk.set_full(false);
-    assert_eq!(model.start(START + 2, false), BTreeMap::new());
-}
-
-#[test]
-fn a_tree_of_an_older_release_needs_a_clean_shutdown() {
-    for (start, was_clean, is_loaded) in [(START + 1, true, true), (START + 1, false, false), (START + 2, true, false)]
-    {
-        let model = Model::after_writes(100);
-        let tree = &model.scanned()[&Partition(0)];
-        model.set(&Checkpoint::key(Partition(0)), Some(rmp_serde::to_vec(&(START, tree)).unwrap().into()));
-        assert_eq!(model.start(start, was_clean).get(&Partition(0)), is_loaded.then_some(tree));
-    }
+    assert_eq!(model.start(START + 2), BTreeMap::new());
 }
