@@ -249,15 +249,23 @@ fn open(config: &Config, memory: MemoryBudget) -> Result<Box<dyn Home>, StorageE
     if config.node.storage.engine == EngineKind::Memory {
         return Ok(Box::new(MemoryDirectory::default().open(random_store_id())));
     }
-    Ok(Box::new(open_disk(config)?.with_memtable_bytes(memory.memtable_bytes)))
+    Ok(Box::new(open_disk_with(config, memory.memtable_bytes)?))
 }
 
+/// For the commands that work on a stopped node.
 pub(super) fn open_disk(config: &Config) -> Result<DiskHome, StorageError> {
+    open_disk_with(config, storage::fjall::Settings::default().memtable_bytes)
+}
+
+fn open_disk_with(config: &Config, memtable_bytes: u64) -> Result<DiskHome, StorageError> {
     let settings = &config.node.storage;
     let cluster = (!config.node.joins()).then(|| config.cluster.name.clone());
     let node = (config.node.id != NodeId::NONE).then_some(config.node.id);
-    let fjall =
-        storage::fjall::Settings { cache_bytes: settings.blocks_bytes(), reserve_bytes: settings.disk_free_bytes_min };
+    let fjall = storage::fjall::Settings {
+        cache_bytes: settings.blocks_bytes(),
+        memtable_bytes,
+        reserve_bytes: settings.disk_free_bytes_min,
+    };
     DiskHome::open(&config.node.data_dir, cluster, node, fjall, random_store_id())
 }
 

@@ -329,11 +329,7 @@ pub trait Engine: Ranges + 'static {
 /// Returns a position, usually not a key, after which scanning works, or `None` if the rest of the prefix is
 /// unreadable.
 ///
-/// The keys in the corrupt range are unknown, so this bisects the key space with one-entry scans.
-pub fn behind_damage(held: &dyn Ranges, space: Space, prefix: &[u8], after: Option<&[u8]>) -> Option<Bytes> {
-    first_readable(prefix, after, &|place| held.scan(space, prefix, Some(place), 1).is_ok())
-}
-
+/// The keys in the corrupt range are unknown, so this bisects the key space with one-entry scans, which `reads` runs.
 fn first_readable(prefix: &[u8], after: Option<&[u8]>, reads: &dyn Fn(&[u8]) -> bool) -> Option<Bytes> {
     /// The search's resolution, in bytes beyond the length of the last readable key.
     const FINER: usize = 64;
@@ -435,7 +431,8 @@ mod tests {
             let at = at.index(keys.len());
             let engine = Damaged { damaged: at..(at + rotten).min(keys.len()), keys };
             let before = at.checked_sub(1).map(|before| engine.keys[before].clone());
-            let behind = behind_damage(&engine, Space::Objects, b"p/", before.as_deref()).expect("the end can be read");
+            let page = engine.scan_readable(Space::Objects, b"p/", before.as_deref(), 1).expect("damage is skipped");
+            let behind = page.next.expect("the end can be read");
             let rest = engine.scan(Space::Objects, b"p/", Some(&behind), 100).expect("it can be read");
             let rest: Vec<Bytes> = rest.into_iter().map(|(key, _)| key).collect();
             prop_assert_eq!(&rest[..], &engine.keys[engine.damaged.end..]);

@@ -7,7 +7,7 @@ use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use super::*;
-use crate::behind_damage;
+use crate::first_readable;
 
 const BATCHES: u32 = 60;
 
@@ -24,7 +24,7 @@ enum Outcome {
 }
 
 fn settings() -> Settings {
-    Settings { cache_bytes: 1 << 20, reserve_bytes: 0 }
+    Settings { cache_bytes: 1 << 20, memtable_bytes: 128 << 20, reserve_bytes: 0 }
 }
 
 fn value(batch: u32) -> Vec<u8> {
@@ -255,7 +255,8 @@ fn walk(engine: &FjallEngine) -> (Vec<u32>, bool) {
             }
             Err(StorageError::Corrupt { .. }) => {
                 met = true;
-                after = behind_damage(engine, Space::Objects, &[], after.as_deref());
+                let reads = |place: &[u8]| engine.scan(Space::Objects, &[], Some(place), 1).is_ok();
+                after = first_readable(&[], after.as_deref(), &reads);
                 if after.is_none() {
                     return (read, met);
                 }

@@ -120,19 +120,19 @@ use super::{Batch, Engine, EngineUsage, Prefetched, Ranges, SortedEntries, Space
 /// The engine's name in configuration and in the data directory.
 pub const NAME: &str = "fjall";
 
-pub(crate) const MEMTABLE_BYTES_DEFAULT: u64 = 128 << 20;
-
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
     /// The size of the block cache.
     pub cache_bytes: u64,
+    /// The memory for all memtables.
+    pub memtable_bytes: u64,
     /// The disk space to keep free. All writes are rejected when only a quarter of it, at most 64 MiB, is left.
     pub reserve_bytes: u64,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Settings { cache_bytes: 64 << 20, reserve_bytes: 256 << 20 }
+        Settings { cache_bytes: 64 << 20, memtable_bytes: 128 << 20, reserve_bytes: 256 << 20 }
     }
 }
 

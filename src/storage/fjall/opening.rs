@@ -21,10 +21,7 @@ use super::space_budget::SpaceBudget;
 use super::store::Store;
 use super::syncs::Syncs;
 use super::workers::{WORKERS, with_low_priority};
-use super::{
-    FjallEngine, MEMTABLE_BYTES_DEFAULT, Settings, cut, descriptors, manifest, memtables, reading_failed, strays,
-    versions,
-};
+use super::{FjallEngine, Settings, cut, descriptors, manifest, memtables, reading_failed, strays, versions};
 use crate::file_lock::LockedFile;
 use crate::{StorageError, disk};
 
@@ -41,14 +38,13 @@ impl FjallEngine {
     /// Opens the database in the directory `path`, or creates one if that is absent or empty. The database
     /// of an older release must be opened by its [home](crate::home::disk::DiskHome), which migrates it.
     pub fn open(path: &Path, settings: &Settings) -> Result<FjallEngine, StorageError> {
-        FjallEngine::open_with(path, settings, MEMTABLE_BYTES_DEFAULT, false, false)
+        FjallEngine::open_with(path, settings, false, false)
     }
 
     /// With `may_add_keyspaces`, those that format 3 lacks are created. Otherwise their absence is damage.
     pub(crate) fn open_with(
         path: &Path,
         settings: &Settings,
-        memtable_bytes: u64,
         may_add_keyspaces: bool,
         was_clean: bool,
     ) -> Result<FjallEngine, StorageError> {
@@ -95,7 +91,7 @@ impl FjallEngine {
         let syncs = Syncs::new(path.into()).map_err(at_path)?;
         let ledger = Ledger::open(path, &spaces, &extents)?;
         let last_batch = extents.last().map(|extent| extent.last);
-        let store = Arc::new(Store::new(path.into(), database, spaces, ledger, budget, memtable_bytes));
+        let store = Arc::new(Store::new(path.into(), database, spaces, ledger, budget, settings.memtable_bytes));
         if is_inconsistent {
             store.integrity.report(path, &"a salvaged journal lacks writes that later ones may depend on");
         }

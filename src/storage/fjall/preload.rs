@@ -51,7 +51,8 @@ mod tests {
 
     /// An engine with one compacted table, and the size of its partitions.
     fn with_table(dir: &tempfile::TempDir, cache_bytes: u64) -> (FjallEngine, u64) {
-        let engine = FjallEngine::open(dir.path(), &Settings { cache_bytes, reserve_bytes: 0 }).unwrap();
+        let engine =
+            FjallEngine::open(dir.path(), &Settings { cache_bytes, reserve_bytes: 0, ..Settings::default() }).unwrap();
         let mut batch = Batch::default();
         (0..10_000u32).for_each(|key| batch.put(Space::Objects, key.to_be_bytes().to_vec(), vec![1; 200]));
         engine.apply(batch).unwrap();

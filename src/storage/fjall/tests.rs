@@ -26,14 +26,14 @@ impl conformance::Opener for Directory {
 
 conformance::suite!(Directory);
 
-const SETTINGS: Settings = Settings { cache_bytes: 1 << 20, reserve_bytes: 0 };
+const SETTINGS: Settings = Settings { cache_bytes: 1 << 20, memtable_bytes: 128 << 20, reserve_bytes: 0 };
 
 pub(super) fn open(path: &Path) -> FjallEngine {
     FjallEngine::open(path, &SETTINGS).unwrap()
 }
 
 pub(super) fn open_with_memory(path: &Path, memtable_bytes: u64) -> FjallEngine {
-    FjallEngine::open_with(path, &SETTINGS, memtable_bytes, false, false).unwrap()
+    FjallEngine::open(path, &Settings { memtable_bytes, ..SETTINGS }).unwrap()
 }
 
 pub(super) fn until(what: &str, mut is_done: impl FnMut() -> bool) {

@@ -133,3 +133,23 @@ impl StorageBackend for Recording {
         self.file.query_lock_range(start, end)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An unknown header is not checked, so nothing else would show that an upgrade of redb has changed it.
+    #[test]
+    fn the_header_counts_the_commits() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let database = Database::create(file.path()).unwrap();
+        let commit = || {
+            database.begin_write().unwrap().commit().unwrap();
+            let mut header = [0; HEADER_BYTES];
+            file.as_file().read_exact_at(&mut header, 0).unwrap();
+            commit_in(&header, (header[FLAGS_AT] & PRIMARY_SLOT_FLAG).into()).unwrap()
+        };
+        let first = commit();
+        assert_eq!([commit(), commit()], [first + 1, first + 2]);
+    }
+}

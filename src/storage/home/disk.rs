@@ -17,7 +17,6 @@ const ZOOKEEPER: &str = "zookeeper";
 pub struct DiskHome {
     directory: DataDir,
     settings: Settings,
-    memtable_bytes: u64,
     engine: Option<Arc<FjallEngine>>,
     has_open_failed: bool,
     can_salvage: bool,
@@ -47,7 +46,6 @@ impl DiskHome {
         Ok(DiskHome {
             directory,
             settings,
-            memtable_bytes: fjall::MEMTABLE_BYTES_DEFAULT,
             engine: None,
             has_open_failed: false,
             can_salvage: false,
@@ -55,12 +53,6 @@ impl DiskHome {
             unreported_cut: None,
             is_quarantine_requested: false,
         })
-    }
-
-    /// Sets the memory for the engine's memtables, which the released [`Settings`] has no field for.
-    #[must_use]
-    pub fn with_memtable_bytes(self, memtable_bytes: u64) -> DiskHome {
-        DiskHome { memtable_bytes, ..self }
     }
 
     /// Declares the store an old copy. It then counts as one whose journal was cut, and no peer knows of a later start:
@@ -79,9 +71,9 @@ impl DiskHome {
     fn open_and_migrate(&mut self) -> Result<FjallEngine, StorageError> {
         let may_add_keyspaces = self.identity().format < FORMAT_OF_KEYSPACES;
         let was_clean = self.was_clean();
-        let engine = self.directory.open_engine(|path| {
-            FjallEngine::open_with(path, &self.settings, self.memtable_bytes, may_add_keyspaces, was_clean)
-        })?;
+        let engine = self
+            .directory
+            .open_engine(|path| FjallEngine::open_with(path, &self.settings, may_add_keyspaces, was_clean))?;
         migration::run(&engine, &mut self.directory).map_err(|error| self.directory.at_stake(error))?;
         Ok(engine)
     }

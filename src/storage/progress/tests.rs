@@ -21,7 +21,13 @@ const TABLE: redb::TableDefinition<u8, u8> = redb::TableDefinition::new("round")
 const OBJECTS: &str = "engine/keyspaces/1";
 
 fn open(path: &Path) -> Result<DiskHome, StorageError> {
-    DiskHome::open(path, None, None, Settings { cache_bytes: 1 << 20, reserve_bytes: 0 }, StoreId(1))
+    DiskHome::open(
+        path,
+        None,
+        None,
+        Settings { cache_bytes: 1 << 20, memtable_bytes: 128 << 20, reserve_bytes: 0 },
+        StoreId(1),
+    )
 }
 
 fn create(path: &Path, store: u128) -> DiskHome {
@@ -153,7 +159,8 @@ fn a_flush_of_a_running_engine_is_recorded() {
     let path = root.path().join("new");
     write(&mut create(&path, 1), 0);
     copy(&path, &root.path().join("old"));
-    let mut home = open(&path).unwrap().with_memtable_bytes(1 << 20);
+    let settings = Settings { memtable_bytes: 1 << 20, reserve_bytes: 0, ..Settings::default() };
+    let mut home = DiskHome::open(&path, None, None, settings, StoreId(1)).unwrap();
     let engine = home.open_engine().unwrap();
     let began = Instant::now();
     while find_outdated(&root.path().join("old/engine")).unwrap().is_empty() {

@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
-use super::super::{MEMTABLE_BYTES_DEFAULT, NAME, Settings, batches, garbage, ledger};
+use super::super::{NAME, Settings, batches, garbage, ledger};
 use super::*;
 use crate::directory::read_identity;
 use crate::directory::stopped::StoppedDirectory;
@@ -22,7 +22,7 @@ use crate::{Ranges, disk, progress};
 
 type Model = BTreeMap<Bytes, Bytes>;
 
-const SETTINGS: Settings = Settings { cache_bytes: 1 << 20, reserve_bytes: 0 };
+const SETTINGS: Settings = Settings { cache_bytes: 1 << 20, memtable_bytes: 128 << 20, reserve_bytes: 0 };
 const PREFIXES: [&[u8]; 6] =
     [b"a", b"changes/", b"pages/", b"reap/", b"groups/1234567812345678d", b"groups/1234567812345678l"];
 const META_TABLES: &str = "engine/keyspaces/3/tables";
@@ -147,7 +147,7 @@ fn an_older_store_is_rescued_and_migrated_whole() {
 fn a_power_loss_at_any_step_loses_nothing() {
     let (dir, model) = store_of_format_3();
     let engine_path = dir.path().join("engine");
-    let engine = FjallEngine::open_with(&engine_path, &SETTINGS, MEMTABLE_BYTES_DEFAULT, true, false).unwrap();
+    let engine = FjallEngine::open_with(&engine_path, &SETTINGS, true, false).unwrap();
     // Without the engine's threads, nothing is flushed.
     let store = engine.store.clone();
     drop(engine);
