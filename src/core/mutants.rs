@@ -253,7 +253,7 @@ pub enum Mutant {
     /// A damaged store is replaced before the other primaries have the writes that only it has.
     #[cfg(feature = "mutants")]
     RebuildWithoutPush,
-    /// A damaged replica of a shard is discarded as soon as the others have a majority.
+    /// A damaged replica of a shard is discarded instead of repaired.
     #[cfg(feature = "mutants")]
     DiscardDamagedReplica,
     /// A store whose journal has lost its end is replaced, together with the writes that are still readable.

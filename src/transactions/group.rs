@@ -218,7 +218,7 @@ impl Group {
             is_running: true,
             is_stalled: replica.storage.is_stalled(),
             is_full: !gate.is_open() && !gate.has_failed(),
-            is_exhausted: gate.is_exhausted() && self.host.has_read_only_mode(),
+            is_exhausted: gate.is_exhausted(),
             term: replica.term(),
             last_log: replica.log.last(),
             applied: replica.machine.applied(),
@@ -233,7 +233,7 @@ impl Group {
         let epoch = lock(&self.local).is_loaded.then(|| self.host.node().ring.load().ring.epoch);
         // A replica is in both fields while it is being retired, so this order cannot miss it.
         let replica = self.replica_status();
-        let recovery = self.host.keeps_replicas().then(|| self.recovery_status());
+        let recovery = Some(self.recovery_status());
         Status { store: self.host.store(), epoch, replica, leading: self.leading(), recovery }
     }
 

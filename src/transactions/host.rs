@@ -11,13 +11,11 @@ use futures_util::stream::FuturesUnordered;
 use kv_core::group::{GroupSpec, Phase, home_partition, target_voters};
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::impairment::Cause;
-use kv_core::mutant;
 use kv_core::ring::{Motion, Slice};
 use kv_core::shard::{Resharding, Shard, ShardSpec};
 use kv_node::NodeHandle;
 use kv_node::cluster::view::RingView;
 use kv_node::groups::Services;
-use kv_node::redis::Feature;
 use kv_node::runtime::env::{Purpose, now};
 use kv_node::runtime::tasks;
 use rand::Rng;
@@ -200,16 +198,6 @@ impl Host {
 
     pub fn is_loss_accepted(&self) -> bool {
         self.services.presence.borrow().as_ref().is_some_and(|presence| presence.is_group_loss_accepted(self.group))
-    }
-
-    /// Whether all nodes know retired replicas and repairs. Until then the leader removes a damaged replica first.
-    pub fn keeps_replicas(&self) -> bool {
-        self.node().redis.gate.allows(Feature::Version8) && !mutant!(DiscardDamagedReplica)
-    }
-
-    /// Whether all nodes know the messages of a [read-only](crate::read_only) leader.
-    pub fn has_read_only_mode(&self) -> bool {
-        self.node().redis.gate.allows(Feature::Version9)
     }
 
     pub fn is_reachable(&self, store: StoreId) -> bool {

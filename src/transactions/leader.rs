@@ -150,9 +150,6 @@ impl Leader {
         Input {
             now_ms: host.now_ms(executor.time_ms()),
             is_disk_full,
-            has_older_nodes: !host.node().redis.gate.allows(Feature::Version6),
-            allows_version_8: host.node().redis.gate.allows(Feature::Version8),
-            allows_version_9: host.node().redis.gate.allows(Feature::Version9),
             marks_flushes: host.node().redis.gate.allows(Feature::Version10),
             records_cross_slot: !is_disk_full && host.node().redis.gate.allows(Feature::Version10),
         }

@@ -14,7 +14,6 @@ use kv_core::election::is_majority;
 use kv_core::id::StoreId;
 use kv_core::mutant;
 use kv_core::sync::lock;
-use kv_node::redis::Feature;
 use kv_node::runtime::env::{Moment, now};
 use kv_wire::group::GroupReport;
 use openraft::{ChangeMembers, EmptyNode, LogIdOptionExt};
@@ -243,7 +242,7 @@ impl Leadership {
         let observe = |store: &StoreId| {
             let status = self.status_of(*store)?;
             let is_ready = status.is_healthy() && replica.matched(status.id) >= self.caught_up_index.max(Some(0));
-            let is_damaged = status.is_damaged && !(status.is_running && self.group.host.keeps_replicas());
+            let is_damaged = status.is_damaged && !status.is_running;
             Some((*store, Observed { id: status.id, is_damaged, is_ready }))
         };
         Situation {
@@ -339,7 +338,7 @@ impl Leadership {
             ..GroupReport::default()
         };
         let members = members(situation).chain(replica.machine.membership().nodes().map(|(id, _)| *id)).collect();
-        let commands_per_s = host.node().redis.gate.allows(Feature::Version7).then(|| self.load.per_second());
+        let commands_per_s = Some(self.load.per_second());
         Leading { route: self.route, is_serving, members, applied, report, commands_per_s, is_read_only: false }
     }
 

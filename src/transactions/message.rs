@@ -26,9 +26,7 @@ pub enum Envelope {
     },
     /// Asks why this ordinary bucket cannot become transactional. Answered by an `Option<String>`.
     CheckEmpty(Bytes),
-    /// Answered by the ID and the size of each shard of this bucket that the receiver leads. Since version 7.
-    ShardSizes(Bytes),
-    /// Likewise, with a [`kv_core::shard::Usage`] in place of the size. Since version 8.
+    /// Answered by the ID and the [`kv_core::shard::Usage`] of each shard of this bucket that the receiver leads.
     ShardUsage(Bytes),
     /// Like `ShardUsage`, for all groups that the receiver leads. Sent only with `maxmemory`, so since version 9.
     AllUsage,

@@ -14,7 +14,6 @@ use kv_core::mutant;
 use kv_core::shard::{Quota, Usage, quotas};
 use kv_core::sync::lock;
 use kv_node::NodeHandle;
-use kv_node::redis::Feature;
 use kv_node::runtime::env::{Moment, now};
 use tokio::time::{sleep, timeout};
 
@@ -143,19 +142,15 @@ async fn update_shards(host: &Host) {
     let Some(limit) = limit.filter(|limit| !limit.is_shared) else { return };
     let Some(groups) = siblings(host) else { return };
     let asked_at = now();
-    let lacks_ranks = limit.order != EvictionOrder::None && !host.node().redis.gate.allows(Feature::Version8);
     let mut usages = vec![];
     for (group, leader) in groups.iter().zip(ask_leaders(&groups).await) {
         usages.push(match leader {
-            // During an upgrade, all keys count as equally old.
-            Some((_, usage)) if lacks_ranks => Usage { next_rank_ms: Some(u64::MAX), ..usage },
             Some((_, usage)) => usage,
             None => Usage { bytes: lock(&group.host.quota).map_or(0, |last| last.bytes), next_rank_ms: None },
         });
     }
     let quotas = quotas(&usages, limit.max_bytes, host.node().env.wall_ms());
-    for ((group, usage), mut quota) in groups.iter().zip(usages).zip(quotas) {
-        quota.others_evict &= !lacks_ranks;
+    for ((group, usage), quota) in groups.iter().zip(usages).zip(quotas) {
         assign(group, limit, quota, usage, asked_at);
     }
 }

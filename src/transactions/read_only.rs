@@ -21,7 +21,6 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kv_core::id::StoreId;
 use kv_core::request::Failure;
-use kv_node::redis::Feature;
 use kv_wire::group::GroupReport;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{EntryPayload, LogIdOptionExt};
@@ -38,7 +37,7 @@ impl Group {
     /// The status of the only voter, while its disk keeps it from winning an election.
     pub(crate) fn leading_without_term(&self) -> Option<Leading> {
         let replica = self.replica().filter(|replica| replica.storage.is_blocked())?;
-        if replica.leading_term().is_some() || !replica.is_complete_only_voter() || !self.host.has_read_only_mode() {
+        if replica.leading_term().is_some() || !replica.is_complete_only_voter() {
             return None;
         }
         let term = replica.log.vote().leader_id.term;
@@ -101,8 +100,6 @@ impl Group {
 
         let input = Input {
             now_ms: self.host.now_ms(replica.machine.header().time_ms),
-            allows_version_8: self.host.node().redis.gate.allows(Feature::Version8),
-            allows_version_9: self.host.node().redis.gate.allows(Feature::Version9),
             is_disk_full: true,
             ..Input::default()
         };

@@ -9,7 +9,6 @@ use std::time::Duration;
 use kv_core::id::StoreId;
 use kv_core::mutant;
 use kv_node::groups::Responder;
-use kv_node::redis::Feature;
 use tokio::time::timeout;
 
 use crate::host::Host;
@@ -23,7 +22,7 @@ const ORIGIN_POLL: Duration = Duration::from_millis(100);
 impl Host {
     /// Whether messages to `leader` must be relayed.
     pub fn needs_relay(&self, leader: StoreId) -> bool {
-        !self.is_reachable(leader) && self.node().redis.gate.allows(Feature::Version7)
+        !self.is_reachable(leader)
     }
 }
 

@@ -15,7 +15,6 @@ use kv_core::shard::{Shard, ShardSpec, SlotRange};
 use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::groups::Services;
-use kv_node::redis::Feature;
 use kv_node::runtime::tasks;
 use tokio::time::timeout;
 
@@ -151,13 +150,6 @@ impl Transactions {
     }
 
     fn start_group(&self, bucket: &[u8], shard: Shard, spec: &ShardSpec) -> Arc<Group> {
-        // A cluster that is bootstrapped with shards must refuse older nodes even before all its members have started.
-        if shard != Shard::ONLY {
-            self.services.node.redis.gate.enable(Feature::Version7);
-        }
-        if self.services.node.ring.load().buckets.resharding(bucket).is_some() {
-            self.services.node.redis.gate.enable(Feature::Version9);
-        }
         let host = self.host(Bytes::copy_from_slice(bucket), spec.group.id, shard);
         let group = Arc::new(Group::new(host, spec.slots, self.redis));
         let supervised = group.clone();

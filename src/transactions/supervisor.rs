@@ -344,7 +344,7 @@ impl Supervisor {
             self.log_damage(&reason);
         }
         let repair = self.repair.get_or_insert_default();
-        if !repair.is_running() && self.host.keeps_replicas() {
+        if !repair.is_running() {
             *repair = Task::spawn(repair::run(self.group.clone(), replica.clone()));
         }
     }

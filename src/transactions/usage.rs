@@ -9,7 +9,6 @@ use futures_util::future::join_all;
 use kv_core::id::StoreId;
 use kv_core::shard::Usage;
 use kv_core::sync::lock;
-use kv_node::redis::Feature;
 
 use crate::group::Group;
 use crate::message::{Envelope, decode, encode};
@@ -25,25 +24,18 @@ pub fn of_led(groups: &[Arc<Group>]) -> BTreeMap<u64, Usage> {
     groups.iter().filter_map(usage).collect()
 }
 
-/// The answer to [`Envelope::ShardSizes`].
-pub fn sizes_of_led(groups: &[Arc<Group>]) -> BTreeMap<u64, u64> {
-    of_led(groups).into_iter().map(|(group, usage)| (group, usage.bytes)).collect()
-}
-
 /// One entry for each group. `None` unless exactly one node claims to lead it.
 pub async fn ask_leaders(groups: &[Arc<Group>]) -> Vec<Option<(StoreId, Usage)>> {
     let Some(host) = groups.first().map(|group| &group.host) else { return vec![] };
-    let has_ranks = host.node().redis.gate.allows(Feature::Version8);
-    let request = if has_ranks { Envelope::ShardUsage } else { Envelope::ShardSizes };
-    ask(groups, encode(&request(host.bucket.clone())), has_ranks).await
+    ask(groups, encode(&Envelope::ShardUsage(host.bucket.clone()))).await
 }
 
 /// Like [`ask_leaders`], for the groups of several buckets.
 pub async fn ask_database_leaders(groups: &[Arc<Group>]) -> Vec<Option<(StoreId, Usage)>> {
-    ask(groups, encode(&Envelope::AllUsage), true).await
+    ask(groups, encode(&Envelope::AllUsage)).await
 }
 
-async fn ask(groups: &[Arc<Group>], request: Bytes, has_ranks: bool) -> Vec<Option<(StoreId, Usage)>> {
+async fn ask(groups: &[Arc<Group>], request: Bytes) -> Vec<Option<(StoreId, Usage)>> {
     let Some(host) = groups.first().map(|group| &group.host) else { return vec![] };
     let mut peers = Vec::from_iter(host.node().ring.load().ring.members().iter().map(|member| member.store));
     peers.retain(|store| *store != host.store() && host.is_reachable(*store));
@@ -54,11 +46,7 @@ async fn ask(groups: &[Arc<Group>], request: Bytes, has_ranks: bool) -> Vec<Opti
     let mut answers = vec![(host.store(), of_led(groups))];
     for (peer, response) in peers.into_iter().zip(responses) {
         let Some(response) = response else { continue };
-        let without_ranks = |sizes: BTreeMap<u64, u64>| {
-            sizes.into_iter().map(|(group, bytes)| (group, Usage { bytes, next_rank_ms: None })).collect()
-        };
-        let led = if has_ranks { decode(&response) } else { decode(&response).map(without_ranks) };
-        answers.push((peer, led.unwrap_or_default()));
+        answers.push((peer, decode(&response).unwrap_or_default()));
     }
     let leader = |group: &Arc<Group>| {
         let mut claims = answers.iter().filter_map(|(store, led)| Some((*store, *led.get(&group.id())?)));

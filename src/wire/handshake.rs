@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::Login;
 
-/// The oldest and newest protocol versions supported for clients. Nodes need [`super::release::PEER_VERSION_MIN`].
+/// The oldest and newest protocol versions supported for clients. Nodes need [`PEER_VERSION_MIN`].
 /// `docs/reference/protocol.md` lists what each adds.
 pub const VERSIONS: (u16, u16) = (1, VERSION_10);
 
@@ -32,6 +32,9 @@ pub const VERSION_8: u16 = 8;
 
 /// The version of release 0.1.7.
 pub const VERSION_9: u16 = 9;
+
+/// The oldest version on a connection between nodes: that of the previous release.
+pub const PEER_VERSION_MIN: u16 = 9;
 
 /// The version of release 0.1.8.
 pub const VERSION_10: u16 = 10;

@@ -17,9 +17,7 @@ pub struct Join {
     pub zone: String,
     /// Its relative share of the partitions once it becomes a primary.
     pub weight: u32,
-    /// The operator has declared the node's previous disk lost, so this store may replace it at once. Release 0.1.2
-    /// omits it when false.
-    #[serde(default)]
+    /// The operator has declared the node's previous disk lost, so this store may replace it at once.
     pub new_disk: bool,
 }
 
@@ -54,25 +52,4 @@ pub struct Admission {
     pub store: StoreId,
     /// The number of forced recoveries of the coordination service.
     pub generation: u32,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// `Join` as release 0.1.2 encodes it without `new_disk`.
-    #[derive(PartialEq, Debug, Serialize, Deserialize)]
-    struct Before(Option<NodeId>, Start, String, String, u32);
-
-    #[test]
-    fn a_join_without_new_disk_is_decoded() {
-        let start = Start { store: StoreId(1), number: 2, nonce: 3 };
-        let before = Before(Some(NodeId(3)), start, "h:1".into(), "z".into(), 100);
-        let join =
-            Join { node: before.0, start, address: "h:1".into(), zone: "z".into(), weight: 100, new_disk: false };
-        let bytes = rmp_serde::to_vec(&before).unwrap();
-        assert_eq!(kv_core::msgpack::decode::<Join>(&bytes).unwrap(), join);
-        let join = Join { new_disk: true, ..join };
-        assert_eq!(kv_core::msgpack::decode::<Join>(&rmp_serde::to_vec(&join).unwrap()).unwrap(), join);
-    }
 }

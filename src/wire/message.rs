@@ -182,24 +182,23 @@ pub enum ToReplica {
     /// A [heartbeat](super::heartbeat). The connection answers [`ToCoordinator::Pong`] at once, without involving an
     /// actor.
     Ping(u64),
-    /// Counts a bucket's keys that have a value in one partition. Answered by [`ToCoordinator::Counted`]. Since version
-    /// 2.
+    /// Counts a bucket's keys that have a value in one partition. Answered by [`ToCoordinator::Counted`].
     Count {
         id: u64,
         partition: Partition,
         #[serde(with = "kv_core::blob")]
         bucket: Bytes,
     },
-    /// Like `Count`, for every bucket. Answered by [`ToCoordinator::BucketsCounted`]. Since version 4.
+    /// Like `Count`, for every bucket. Answered by [`ToCoordinator::BucketsCounted`].
     CountBuckets { id: u64, partition: Partition },
-    /// Like `Scan`, without the tombstones. Since version 4.
+    /// Like `Scan`, without the tombstones.
     ScanValues { id: u64, deadline_ms: u32, scan: Scan },
-    /// Like `Scan`, for only the keys with these sorted names. Since version 4.
+    /// Like `Scan`, for only the keys with these sorted names.
     ScanNames { id: u64, deadline_ms: u32, scan: Scan, names: Vec<Bytes> },
     /// A request to the node's script cache, answered by [`ToCoordinator::Script`]. Idempotent; a lost answer counts as
-    /// a cache miss. Since version 4.
+    /// a cache miss.
     Script { id: u64, request: ScriptRequest },
-    /// Like `Forward`, for a request that joins its key's queue on the receiver. Since version 4.
+    /// Like `Forward`, for a request that joins its key's queue on the receiver.
     ForwardOrdered {
         id: u64,
         epoch: Epoch,
@@ -209,7 +208,7 @@ pub enum ToReplica {
         expires_ms: Option<u64>,
     },
     /// The Paxos prepare request: promise to accept no lower ballot, and lock the key. Answered by
-    /// [`ToCoordinator::Fetched`] or [`ToCoordinator::ClaimRefused`]. Since version 4.
+    /// [`ToCoordinator::Fetched`] or [`ToCoordinator::ClaimRefused`].
     Claim {
         id: u64,
         epoch: Epoch,
@@ -219,7 +218,7 @@ pub enum ToReplica {
         ballot: Timestamp,
     },
     /// The Paxos accept request: like `Store`, but only if the ballot is still valid. Otherwise nothing is stored, and
-    /// the answer is [`ToCoordinator::Superseded`] or [`ReplicaError::Late`]. Since version 4.
+    /// the answer is [`ToCoordinator::Superseded`] or [`ReplicaError::Late`].
     Propose {
         id: u64,
         epoch: Epoch,
@@ -231,13 +230,15 @@ pub enum ToReplica {
         /// The claim that the object was written under.
         ballot: Ballot,
     },
-    /// Ends the lock of a claim that will not write. Not answered; if it is lost, the lock times out. Since version 4.
+    /// Ends the lock of a claim that will not write. Not answered; if it is lost, the lock times out.
     Release { key: Key, ballot: Timestamp },
-    /// Confirms [`ToCoordinator::Drained`], so that the receiver can close the link. Since version 4.
+    /// Confirms [`ToCoordinator::Drained`], so that the receiver can close the link.
     DrainedAck,
-    /// Any [`PeerRequest`]. Answered by [`ToCoordinator::Redis`], if at all. Since version 4.
+    /// Any [`PeerRequest`]. Answered by [`ToCoordinator::Redis`], if at all.
+    #[doc(hidden)]
     Redis { id: u64, request: PeerRequest },
-    /// Requests the node's status and traffic. Answered by [`ToCoordinator::Sample`]. Since version 4.
+    /// Requests the node's status and traffic. Answered by [`ToCoordinator::Sample`].
+    #[doc(hidden)]
     Sample { id: u64 },
 }
 
@@ -251,27 +252,6 @@ pub enum ScriptRequest {
 }
 
 impl ToReplica {
-    /// The first protocol version that has this message.
-    #[inline]
-    pub fn version(&self) -> u16 {
-        match self {
-            ToReplica::Redis { request, .. } => request.version(),
-            ToReplica::Script { .. }
-            | ToReplica::Sample { .. }
-            | ToReplica::CountBuckets { .. }
-            | ToReplica::ScanValues { .. }
-            | ToReplica::ScanNames { .. }
-            | ToReplica::ForwardOrdered { .. }
-            | ToReplica::Claim { .. }
-            | ToReplica::Propose { .. }
-            | ToReplica::Release { .. }
-            | ToReplica::DrainedAck => 4,
-            ToReplica::Count { .. } => 2,
-            ToReplica::Forward { request, .. } if request.operation.is_program() => 2,
-            _ => 1,
-        }
-    }
-
     /// Milliseconds remaining, if the message has a deadline.
     #[inline]
     pub fn deadline_ms(&self) -> Option<u32> {
@@ -402,8 +382,8 @@ pub enum ToCoordinator {
         /// `None` after a miss or a flush.
         source: Option<Bytes>,
     },
-    /// The key of a [`ToReplica::Claim`] is locked, or has a higher ballot. Since version 5 also: a forwarded command
-    /// was not executed, because its write would get a higher timestamp than the sender allows.
+    /// The key of a [`ToReplica::Claim`] is locked, or has a higher ballot. Or a forwarded command was not executed,
+    /// because its write would get a higher timestamp than the sender allows.
     ClaimRefused {
         id: u64,
         /// The ballot that a retry must exceed.
@@ -413,7 +393,7 @@ pub enum ToCoordinator {
     /// granted no higher ballot.
     Superseded { id: u64 },
     /// The sender is stopping. It has answered every forwarded request that it executed and will execute no more, so
-    /// the rest may be sent elsewhere. Sent once, unasked. Since version 4.
+    /// the rest may be sent elsewhere. Sent once, unasked.
     Drained,
     /// The answer to [`ToReplica::Redis`].
     Redis { id: u64, response: PeerResponse },
@@ -456,12 +436,8 @@ pub enum ReplicaError {
     /// The link broke or the node is down. Produced by the sender, never sent.
     #[error("unreachable")]
     Unreachable,
-    /// The node's release does not have this message. Produced by the sender, never sent. The text is fixed: it travels
-    /// in [`Failure::Unavailable`], and the Redis API of released nodes compares it.
-    #[error("an older release, which cannot do this: upgrade the node")]
-    Older,
     /// The object has a collection that refers to pages which it does not carry and the replica does not have. Nothing
-    /// was stored. Since version 4.
+    /// was stored.
     #[error("the replica lacks this version of the collection")]
     MissingPages,
 }

@@ -1,6 +1,4 @@
 //! Requests between nodes, for everything but the replication of single keys.
-//!
-//! Unlike the released [messages](crate::message) that carry them, these enums may gain variants.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -17,7 +15,6 @@ use kv_core::transfer::log_search::{LogPage, LogQuery};
 use kv_core::version::{Context, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::handshake::{VERSION_6, VERSION_7, VERSION_8, VERSION_9, VERSION_10};
 pub use crate::compat::{PeerMessage, PeerReply};
 use crate::publication::{MessageBatch, Publication};
 use crate::report::StatsReport;
@@ -34,8 +31,6 @@ pub enum TopicKind {
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum PeerRequest {
-    /// The sender knows that every member supports collections. Not answered, and repeated on each new link.
-    EnableCollections,
     /// An empty list or sorted set has received an element. Not answered; if it is lost, waiters notice later.
     Wake { key: Key, kind: Kind },
     /// Runs a read-only program on the result of a quorum read, with the receiver's pages. Answered by `Evaluated`.
@@ -45,8 +40,6 @@ pub enum PeerRequest {
         #[serde(with = "kv_core::blob")]
         program: Bytes,
     },
-    /// One message, from a node of release 0.1.4 that has not enabled version 6. Answered by `Receivers`.
-    Publish { kind: TopicKind, channel: Bytes, payload: Bytes },
     /// Counts the receiver's subscribers of these topics, or of all topics of the kind. Answered by `Topics`.
     Topics { kind: TopicKind, names: Option<Vec<Bytes>> },
     /// Like `ToReplica::ForwardOrdered`, with constraints. Answered by `ToCoordinator::Forwarded`, or by
@@ -58,12 +51,6 @@ pub enum PeerRequest {
     Group(#[serde(with = "kv_core::blob")] Bytes),
     /// Asks for the sizes of the buckets in some of the receiver's partitions. Answered by `Sizes`.
     Sizes(SizeRequest),
-    /// Replaces `EnableCollections` once every member also supports streams and field TTLs.
-    EnableStreams,
-    /// Replaces `EnableStreams` once every member supports version 6.
-    EnableVersion6,
-    /// Replaces `EnableVersion6` once every member supports version 7.
-    EnableVersion7,
     /// Asks for the receiver's Redis address, and tells it the name that a Sentinel client uses. Answered by
     /// `Endpoint`. Without an answer, clients are not sent to the receiver.
     Endpoint { master_name: Option<String> },
@@ -91,8 +78,6 @@ pub enum PeerRequest {
     FollowFilter { is_first: bool, lease_ms: u32 },
     /// The sender's measurements and its verdict on itself. Not answered. A verdict expires unless it is repeated.
     Health(Box<HealthReport>),
-    /// Like `EnableVersion7`, for version 8.
-    EnableVersion8,
     /// Answered by `StoreReport`. With a time, the receiver starts to read all its data, unless it has since then.
     StoreReport { verified_within_ms: Option<u64> },
     /// Answered by `Echo` with the same bytes. If either is lost, the link does not carry large packets.
@@ -100,11 +85,14 @@ pub enum PeerRequest {
     /// Asks the receiver to send `Messages` to a peer that the sender cannot reach. Without a batch, it only asks
     /// whether the receiver reaches that peer. Answered by `Delivered` or `Unreachable`.
     RelayMessages { to: StoreId, batch: Option<Box<MessageBatch>> },
-    /// Like `EnableVersion8`, for version 9.
+    /// Opens the feature gate of a node of release 0.1.7. Not answered, and repeated on each new link. Until its gate
+    /// is open, such a node sends one of the aliases.
+    #[serde(alias = "EnableCollections", alias = "EnableStreams")]
+    #[serde(alias = "EnableVersion6", alias = "EnableVersion7", alias = "EnableVersion8")]
     EnableVersion9,
     /// Answered by `ElectionReport`. Without an answer, status assumes that the receiver can be elected.
     ElectionReport,
-    /// Like `EnableVersion9`, for version 10.
+    /// Replaces `EnableVersion9` once the sender knows that every member has version 10.
     EnableVersion10,
 }
 
@@ -117,7 +105,7 @@ pub enum RepairRequest {
     /// durable.
     Ingest { epoch: Epoch, deadline_ms: u32, objects: Vec<(Key, Bytes)> },
     /// Ends a transfer. Answered by `Readable`, or fails with `ReplicaError::Unreadable` if the receiver's scans of the
-    /// partition skip a damaged range. If it is lost, it is sent again. Since version 7.
+    /// partition skip a damaged range. If it is lost, it is sent again.
     CheckReadable,
 }
 
@@ -325,51 +313,10 @@ pub(crate) fn weight_of(objects: &[(Key, Bytes)]) -> usize {
 }
 
 impl PeerRequest {
-    /// The oldest protocol version between nodes that has this request.
-    pub fn version(&self) -> u16 {
-        match self {
-            PeerRequest::EnableVersion7
-            | PeerRequest::Health(_)
-            | PeerRequest::Repair { request: RepairRequest::CheckReadable, .. } => VERSION_7,
-            PeerRequest::EnableVersion8
-            | PeerRequest::StoreReport { .. }
-            | PeerRequest::Echo(_)
-            | PeerRequest::RelayMessages { .. } => VERSION_8,
-            PeerRequest::EnableVersion9 | PeerRequest::ElectionReport => VERSION_9,
-            PeerRequest::EnableVersion10 => VERSION_10,
-            PeerRequest::EnableCollections
-            | PeerRequest::EnableStreams
-            | PeerRequest::EnableVersion6
-            | PeerRequest::Wake { .. }
-            | PeerRequest::Query { .. }
-            | PeerRequest::Publish { .. }
-            | PeerRequest::Topics { .. }
-            | PeerRequest::Forward(_)
-            | PeerRequest::Pages { .. }
-            | PeerRequest::Group(_)
-            | PeerRequest::Sizes(_)
-            | PeerRequest::Endpoint { .. }
-            | PeerRequest::Clients(_)
-            | PeerRequest::Workload
-            | PeerRequest::Stats
-            | PeerRequest::InvalidateFunctions
-            | PeerRequest::Messages(_)
-            | PeerRequest::ExpectRepeat { .. }
-            | PeerRequest::Repair { .. }
-            | PeerRequest::AwaitKeys { .. }
-            | PeerRequest::FollowFilter { .. } => VERSION_6,
-        }
-    }
-
     /// The size of the payload in bytes.
     pub fn weight(&self) -> usize {
         match self {
-            PeerRequest::EnableCollections
-            | PeerRequest::EnableStreams
-            | PeerRequest::EnableVersion6
-            | PeerRequest::EnableVersion7
-            | PeerRequest::EnableVersion8
-            | PeerRequest::EnableVersion9
+            PeerRequest::EnableVersion9
             | PeerRequest::EnableVersion10
             | PeerRequest::ElectionReport
             | PeerRequest::StoreReport { .. }
@@ -395,7 +342,6 @@ impl PeerRequest {
             PeerRequest::Query { key, values, program } => {
                 key.name.len() + program.len() + values.iter().map(Value::weight).sum::<usize>()
             }
-            PeerRequest::Publish { channel, payload, .. } => channel.len() + payload.len(),
             PeerRequest::Topics { names, .. } => names.iter().flatten().map(Bytes::len).sum(),
             PeerRequest::Forward(command) => command.request.weight(),
             PeerRequest::Pages { key, request: PageRequest::Read { pages, .. } } => {

@@ -2,8 +2,7 @@
 //!
 //! A rolling upgrade starts from the previous release only. Clients of every release are served.
 
-/// The oldest protocol version on a connection between nodes: the newest version of the previous release.
-pub const PEER_VERSION_MIN: u16 = 9;
+use crate::handshake::PEER_VERSION_MIN;
 
 /// The version that the programs of the releases before 0.1.3 report.
 const REPORTED: &str = "0.1.0";
@@ -30,11 +29,6 @@ impl Release {
         };
         Some(Release { number, commit })
     }
-}
-
-/// The number of the first release that has this protocol version.
-pub fn first_with(protocol: u16) -> &'static str {
-    Release::of(protocol).map_or(env!("CARGO_PKG_VERSION"), |release| release.number)
 }
 
 /// Corrects the version that a node reported on a connection with this `protocol` version.

@@ -1,4 +1,4 @@
-//! New formats need every member to be upgraded, and then exclude older releases.
+//! The newest formats need every member to be upgraded, and then exclude older releases.
 
 use std::fs;
 
@@ -25,14 +25,17 @@ async fn restore(client: &Client, number: u32) -> Result<(), ClientError> {
     client.merge(Key::bare(format!("stream{number}")), object.encode(), None).await.map(drop)
 }
 
-async fn assert_refused(nodes: &Nodes) {
+async fn assert_nothing_is_refused(nodes: &Nodes) {
     let client = nodes.cluster.patient_client().await;
-    let error = client.set_bucket("cache", [("max_bytes", "1MiB")]).await.unwrap_err().to_string();
-    assert!(error.contains("0.1.3"), "{error}");
+    client.set_bucket("cache", [("max_bytes", "1MiB")]).await.unwrap();
     for number in 0..KEYS {
-        let error = restore(&client, number).await.unwrap_err().to_string();
-        assert!(error.contains("0.1.3"), "{error}");
+        restore(&client, number).await.unwrap();
     }
+    let mut redis = nodes.connect(1).await;
+    redis.expect("XADD events 1-1 a b", "1-1").await;
+    redis.expect("HSET hash a b; HEXPIRE hash 100 FIELDS 1 a", "[1]").await;
+    redis.expect("JSON.SET document $ 1", "OK").await;
+    redis.expect("BF.ADD filter a", "1").await;
 }
 
 async fn restart_without_node_3(nodes: &mut Nodes) {
@@ -45,7 +48,29 @@ async fn restart_without_node_3(nodes: &mut Nodes) {
 }
 
 #[tokio::test]
-async fn new_formats_wait_for_the_last_member_after_an_upgrade_with_downtime() {
+async fn a_new_cluster_has_all_data_types_while_a_member_is_missing() {
+    let mut nodes = Nodes::prepare(3, "");
+    nodes.cluster.run(1);
+    nodes.cluster.run(2);
+    nodes.cluster.wait_until_ready().await;
+    assert_nothing_is_refused(&nodes).await;
+}
+
+/// By itself, that node would wait for the missing member.
+#[tokio::test]
+async fn a_new_node_of_the_previous_release_is_told_to_open_its_gate() {
+    let Some(released) = Release::PREVIOUS.require("kv-server") else { return };
+    let mut nodes = Nodes::prepare(3, "");
+    nodes.cluster.run_program(1, &released);
+    nodes.cluster.run(2);
+    nodes.cluster.wait_until_ready().await;
+    nodes.cluster.until_logged(1, "enabled the features of protocol version 9").await;
+    assert_nothing_is_refused(&nodes).await;
+    assert!(!nodes.cluster.log(2).contains(ENABLED));
+}
+
+#[tokio::test]
+async fn an_upgrade_with_downtime_brings_all_data_types_before_the_last_member_starts() {
     let Some(older) = Release::V0_1_2.require("kv-server") else { return };
     // That release does not know the key that chooses ordinary databases.
     let mut nodes = Nodes::prepare_setup(Setup { has_ordinary_databases: false, ..Nodes::setup(3, TIMING) });
@@ -55,14 +80,8 @@ async fn new_formats_wait_for_the_last_member_after_an_upgrade_with_downtime() {
     nodes.run_all().await;
     nodes.connect(1).await.expect("RPUSH list element", "1").await;
     restart_without_node_3(&mut nodes).await;
-    assert_refused(&nodes).await;
-    for commands in ["XADD events 1-1 a b", "HSET hash a b; HEXPIRE hash 100 FIELDS 1 a"] {
-        nodes.connect(1).await.expect(commands, "-ERR streams and field TTLs are unavailable").await;
-    }
-    for command in ["JSON.SET document $ 1", "BF.ADD filter a"] {
-        nodes.connect(1).await.expect(command, "-ERR JSON, Bloom filters and XADD IDMP are unavailable").await;
-    }
-    assert!(!nodes.cluster.log(1).contains("upgraded the data directory"));
+    assert_nothing_is_refused(&nodes).await;
+    assert!(!nodes.cluster.log(1).contains(UPGRADED));
 
     nodes.run_all().await;
     nodes.cluster.until_logged(3, UPGRADED).await;
@@ -97,6 +116,7 @@ async fn version_10_waits_for_the_last_upgrade_and_then_excludes_the_previous_re
     for number in 0..KEYS {
         restore(&client, number).await.unwrap();
     }
+    nodes.connect(1).await.expect("ACL SETUSER reader on >secret (+get ~a*)", "OK").await;
 
     nodes.cluster.run_program(3, &released);
     assert!(!nodes.cluster.wait_for_end(3).await.success());

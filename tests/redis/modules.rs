@@ -7,7 +7,6 @@ use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::programs::{Release, run};
 use kv_test_support::resp::{Redis, encode};
 use kv_test_support::wait::until_true;
-use kv_wire::release::PEER_VERSION_MIN;
 
 /// Each line has a command and the start of its reply. An apostrophe stands for a quotation mark.
 const COMMANDS: &str = "
@@ -168,7 +167,6 @@ async fn the_previous_release_shares_and_restores_them() {
     let Some(old_server) = Release::PREVIOUS.require("kv-server") else { return };
     let Some(old_cli) = Release::PREVIOUS.require("kv-cli") else { return };
     let mixed = Nodes::start_mixed(&[3], &old_server).await;
-    until_enabled(&mixed, PEER_VERSION_MIN).await;
     check(&mut mixed.connect(1).await, LARGE_KEYS).await;
     check(&mut mixed.connect(3).await, LARGE_READS).await;
     let (code, _, stderr) = run(&mut mixed.command(&old_cli, &["backup", "old"]));

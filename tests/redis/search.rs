@@ -14,9 +14,8 @@ const WORKLOAD: Workload = Workload("k");
 const CREATE: &str = "FT.CREATE i PREFIX 1 d: STOPWORDS 1 x SCHEMA t TAG n NUMERIC SORTABLE x AS text TEXT WEIGHT 2 \
                       v VECTOR HNSW 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
 
-/// An index needs every node to have enabled version 8.
 async fn create(redis: &mut Redis, command: &str) {
-    until_true("the index is created", async || redis.ask(command).await == "OK").await;
+    assert_eq!(redis.ask(command).await, "OK");
 }
 
 async fn fill(redis: &mut Redis, count: usize) {

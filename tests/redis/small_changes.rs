@@ -7,7 +7,6 @@ use kv_test_support::redis_server::RedisServer;
 use kv_test_support::resp::Redis;
 use kv_test_support::skip::skip;
 use kv_wire::handshake::VERSIONS;
-use kv_wire::release::PEER_VERSION_MIN;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -77,7 +76,6 @@ async fn large_strings_match_redis_beside_and_after_the_previous_release() {
     let mut nodes = Nodes::start_mixed(&[3], &released).await;
     let client = nodes.cluster.patient_client().await;
     client.set_bucket("default", [("transactions", "true")]).await.unwrap();
-    until_enabled(&nodes, PEER_VERSION_MIN).await;
     run_random(&nodes, &mut oracle, 115, rng).await;
     compare_replicas(&nodes, &mut oracle).await;
 

@@ -66,27 +66,13 @@ pub(super) fn visible_runs(
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::sync::Arc;
 
     use bytes::Bytes;
     use xxhash_rust::xxh3::xxh3_64;
 
     use super::*;
     use crate::collection::stream::StreamId;
-    use crate::collection::{AnyContents, End, PageSource};
-    use crate::key::Key;
-
-    struct Upgraded;
-
-    impl PageSource for Upgraded {
-        fn page(&self, _: &Key, _: u64) -> PageResult<Option<Bytes>> {
-            Ok(None)
-        }
-
-        fn supports_deleted_consumers(&self) -> bool {
-            true
-        }
-    }
+    use crate::collection::{AnyContents, End};
 
     fn random(step: u64, limit: u64) -> u64 {
         xxh3_64(&(step << 32 | limit).to_le_bytes()) % limit
@@ -121,13 +107,15 @@ mod tests {
     fn the_entries_of_a_marked_consumer_behave_like_removed_ones() {
         let [removed, marked] = [None, Some(1)].map(|cleanup_ms| {
             let (mut stream, mut seen) = (Collection::new(Kind::Stream), vec![]);
-            stream.source = cleanup_ms.map(|_| Arc::new((Arc::new(Upgraded) as _, Key::bare("k"))));
             let group = stream.create_group(&"g".into(), StreamId::MIN, None).unwrap();
             for step in 1..=6000 {
                 let (id, name) = (StreamId(random(step, 3000), 0), Bytes::from(random(step, 2).to_string()));
                 let (consumer, _) = stream.touch_consumer(&group, &name, 1).unwrap();
                 if step % 1500 == 0 {
                     stream.discard_consumer(&group, &consumer, 0).unwrap();
+                    while cleanup_ms.is_none() && stream.has_garbage(0) {
+                        stream.remove_garbage(0, usize::MAX).unwrap();
+                    }
                     assert_eq!(garbage_due_ms(&stream.encode()), cleanup_ms);
                 } else if step % 20 == 0 {
                     let listed = [End::Front, End::Back].map(|end| {

@@ -64,9 +64,6 @@ pub const MARKER: &[u8] = b"\xff\x00kv/collection";
 /// Redis's error for a command on a key of another type. It also starts the errors of the other APIs.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
-pub const NEEDS_VERSION_8: &str = "JSON, Bloom filters and XADD IDMP are unavailable until every node of the cluster \
-    has started with release 0.1.6 or newer; nothing was written";
-
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Kind {
     Hash = 1,
@@ -122,16 +119,6 @@ pub trait PageSource: Send + Sync {
     fn check_listed(&self, _count: usize) -> PageResult<()> {
         Ok(())
     }
-
-    /// Whether every replica can read a stream that still stores the pending entries of a deleted consumer.
-    fn supports_deleted_consumers(&self) -> bool {
-        false
-    }
-
-    /// Whether every replica can read blobs, and the messages of `XADD IDMP`.
-    fn supports_version_8(&self) -> bool {
-        false
-    }
 }
 
 /// What commands need from their node in order to work with collections.
@@ -139,10 +126,6 @@ pub trait PageSource: Send + Sync {
 pub struct Environment {
     pub node: NodeId,
     pub pages: Arc<dyn PageSource>,
-    /// Whether every member of the cluster supports collections.
-    pub may_create: bool,
-    /// Likewise for streams and field TTLs.
-    pub may_extend: bool,
     /// The size limit that lets a whole collection, with both trees of a sorted set, fit in one message.
     /// `usize::MAX` if no limit applies, not even `object_bytes_max`.
     pub bytes_max: usize,
@@ -160,7 +143,7 @@ impl Environment {
 
 impl fmt::Debug for Environment {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        f.debug_struct("Environment").field("may_create", &self.may_create).finish_non_exhaustive()
+        f.debug_struct("Environment").field("node", &self.node).finish_non_exhaustive()
     }
 }
 
@@ -187,10 +170,6 @@ pub fn wrong_type(value: &[u8]) -> Failure {
 /// `None` for a counter or an invalid value.
 pub fn kind_of(value: &[u8]) -> Option<Kind> {
     if merge::is_mergeable(value) { merge::kind_of(value) } else { root::kind_of(value) }
-}
-
-pub fn is_blob(value: &[u8]) -> bool {
-    kind_of(value).is_some_and(Kind::is_blob)
 }
 
 /// A sibling's value, if it is a collection.

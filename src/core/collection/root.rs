@@ -173,7 +173,7 @@ impl Collection {
         self.source().map_or(Ok(()), |source| source.check_listed(count))
     }
 
-    /// Whether this is a stream or a blob, or has field TTLs, which releases before 0.1.3 cannot decode.
+    /// Whether this is a stream or a blob, or has field TTLs.
     pub fn is_extended(&self) -> bool {
         self.trees.len() > 1 && self.kind != Kind::SortedSet
     }

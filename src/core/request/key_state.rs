@@ -37,7 +37,6 @@ struct CollectionState {
     /// The entries behind the value, if it is a string that is or may become a counter.
     counter: Option<Counter>,
     wakes_waiters: bool,
-    enables_ttl_register: bool,
 }
 
 impl CollectionState {
@@ -71,11 +70,6 @@ impl KeyState {
     /// `counter` must add up to the value.
     pub fn set_counter(&mut self, counter: Option<Counter>) {
         self.collections.counter = counter;
-    }
-
-    /// Lets a mergeable value record which writes have set its TTL. Every node must run release 0.1.4 or newer.
-    pub fn enable_ttl_register(&mut self) {
-        self.collections.enables_ttl_register = true;
     }
 
     /// The newest value, if it is a collection.
@@ -315,12 +309,7 @@ impl KeyState {
     /// Also returns the counter that the write stores.
     pub fn into_write(self, now_ms: u64) -> (Operation, Option<Counter>) {
         let writer = self.writer();
-        let KeyState { key, context, mut value, mut metadata, expires_ms, mut collections, .. } = self;
-        if collections.enables_ttl_register
-            && let Some(ttl) = collections.ttl_register()
-        {
-            ttl.enable();
-        }
+        let KeyState { key, context, mut value, mut metadata, expires_ms, collections, .. } = self;
         let mut counter = collections.counter.filter(Counter::has_entries);
         if let Some((counter, writer)) = counter.as_mut().zip(writer) {
             (value, metadata) = (Some(counter.encode(writer.stamp, expires_ms)), Some(collection::MARKER.into()));

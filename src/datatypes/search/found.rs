@@ -15,12 +15,11 @@ use crate::matches::{Matches, Row};
 use crate::request::Request;
 use crate::{Error, Meter, Result};
 
-/// Nodes exchange this and [`Found`] from protocol version 9 on.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Phase {
     /// The only shard computes the whole result.
     Whole,
-    /// The rows up to the end of the page, before any step. This is all that release 0.1.6 knows.
+    /// The rows up to the end of the page, before any step. For the two queries of `FT.HYBRID`.
     Rows,
     Part {
         may_defer: bool,

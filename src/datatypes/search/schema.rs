@@ -169,12 +169,6 @@ impl Schema {
         Ok(altered)
     }
 
-    /// Whether release 0.1.6 cannot parse the definition.
-    pub fn needs_version_9(&self) -> bool {
-        let has_size = |field: &Field| matches!(&field.kind, FieldType::Vector(vector) if vector.has_partition_size);
-        self.filter.is_some() || self.analyzer.is_chinese() || self.fields.iter().any(has_size)
-    }
-
     /// Makes the `HNSW` fields approximate, and returns whether there are any. This changes the entries, so it must be
     /// the same for the whole life of an index.
     pub fn enable_partitions(&mut self) -> bool {

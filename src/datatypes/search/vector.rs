@@ -51,8 +51,6 @@ pub struct VectorType {
     /// Whether the index has partitions for the field.
     pub is_partitioned: bool,
     pub(crate) partition_size: usize,
-    /// Whether the definition has `PARTITION_SIZE`.
-    pub(crate) has_partition_size: bool,
     /// The default of the queries, or zero.
     pub ef_runtime: usize,
     pub(crate) metric: Metric,
@@ -110,7 +108,6 @@ impl VectorType {
             graph,
             is_partitioned: false,
             partition_size: partition_size.unwrap_or(PARTITION_SIZE),
-            has_partition_size: partition_size.is_some(),
             ef_runtime,
             metric,
             element_bytes,

@@ -223,9 +223,6 @@ impl Session {
                         && may_return_value(request)
                     {
                         self.make_room_for_read(&mut calls).await;
-                        if request.operation.is_program() {
-                            self.node.await_collections().await;
-                        }
                     }
                     self.dispatch(message, &mut calls);
                 }

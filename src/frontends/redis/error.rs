@@ -32,11 +32,6 @@ pub enum CommandError {
     BucketFull,
     #[error("{WRONG_TYPE}")]
     WrongType,
-    #[error(
-        "ERR hashes, sets, sorted sets and lists are unavailable until every node of the cluster has been upgraded to \
-         a release that supports them; nothing was written"
-    )]
-    NeedsUpgrade,
     /// Fails the whole program, which then runs on another replica.
     #[error("ERR {0}")]
     Page(#[from] PageError),

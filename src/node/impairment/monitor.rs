@@ -17,7 +17,6 @@ use tokio::time::sleep_until;
 
 use crate::actors::coordinator::messages::RankingChanged;
 use crate::groups::Services;
-use crate::redis::Feature;
 use crate::runtime::env::now;
 use crate::stats::Counter;
 
@@ -61,8 +60,6 @@ impl Monitor {
     }
 
     pub async fn run(mut self) {
-        // A node of an older release would keep sending its commands to a primary that has given way.
-        self.services.node.redis.gate.until(Feature::Version7).await;
         loop {
             let round_end = now() + ROUND;
             let mut loop_delay = Duration::ZERO;
@@ -86,10 +83,7 @@ impl Monitor {
         let members = view.ring.members().iter().filter(|member| member.node != NodeId::NONE);
         let peers = members.map(|member| member.store).filter(|store| *store != node.start.store);
         let mut measurements = node.stats.delays.take(peers.clone(), &reachable);
-        let links = node.stats.links.take(peers);
-        if node.redis.gate.allows(Feature::Version8) {
-            measurements.links = links;
-        }
+        measurements.links = node.stats.links.take(peers);
         for store in self.nookeeper.iter().flat_map(Nookeeper::unreachable_stores) {
             measurements.links.entry(store).and_modify(|sample| sample.lacks_coordination_link = true);
         }
@@ -128,7 +122,7 @@ impl Monitor {
     async fn update(&mut self) {
         let Services { node, presence, gate, .. } = &*self.services;
         let cordoned = presence.borrow().as_ref().is_some_and(|presence| presence.is_cordoned(node.config.node.id));
-        let rejects_writes = !gate.is_open() && node.redis.gate.allows(Feature::Version8);
+        let rejects_writes = !gate.is_open();
         let own = Impairment { cordoned, rejects_writes, ..self.detector.impairment().clone() };
         let ranking = Arc::new(self.detector.ranking(&own));
         self.steer_coordination_service(&ranking);

@@ -21,7 +21,6 @@ use kv_wire::heartbeat;
 use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::net::Stream;
 use kv_wire::peer::{ForwardedCommand, PeerMessage, PeerReply, PeerRequest};
-use kv_wire::release::PEER_VERSION_MIN;
 use kv_wire::sample::LATENCY_BOUNDS_US;
 use tokio::io::{AsyncRead, split};
 use tokio::sync::Notify;
@@ -37,11 +36,6 @@ use crate::peers::peer_server::PeerServer;
 use crate::peers::stores::arbiter_of;
 use crate::runtime::env::{Moment, now};
 use crate::runtime::tasks;
-
-pub async fn serve(node: NodeHandle, arbiter: usize, from: StoreId, stream: Stream) -> io::Result<()> {
-    let oldest = node.redis.gate.newest().map_or(PEER_VERSION_MIN, |feature| feature as u16);
-    serve_peer(node, arbiter, from, oldest, stream).await
-}
 
 /// Serves the link of a peer with this protocol `version` until it breaks.
 #[boxed(?Send)]

@@ -9,7 +9,6 @@ use kv_core::id::StoreId;
 use kv_core::sync::lock;
 use kv_wire::message::ToCoordinator;
 use kv_wire::peer::{PeerReply, PeerRequest, PeerResponse};
-use kv_wire::publication::Publication;
 use tokio::sync::Mutex;
 
 use crate::NodeHandle;
@@ -43,12 +42,8 @@ impl PeerServer {
         match request {
             // The link passes these to a Coordinator or a Replica.
             PeerRequest::Forward(_) | PeerRequest::Pages { .. } | PeerRequest::Repair { .. } => {}
-            PeerRequest::EnableCollections => _ = redis.gate.enable(Feature::Collections),
-            PeerRequest::EnableStreams => _ = redis.gate.enable(Feature::Streams),
-            PeerRequest::EnableVersion6 => _ = redis.gate.enable(Feature::Version6),
-            PeerRequest::EnableVersion7 => _ = redis.gate.enable(Feature::Version7),
-            PeerRequest::EnableVersion8 => _ = redis.gate.enable(Feature::Version8),
-            PeerRequest::EnableVersion9 => _ = redis.gate.enable(Feature::Version9),
+            // This release needs no gate for it.
+            PeerRequest::EnableVersion9 => {}
             PeerRequest::EnableVersion10 => _ = redis.gate.enable(Feature::Version10),
             PeerRequest::Group(message) => {
                 let responder = Responder::new(id, self.outbox.clone());
@@ -62,10 +57,6 @@ impl PeerServer {
             }
             PeerRequest::Health(report) => _ = lock(&node.inner.impairments.inbox).insert(self.link.from, *report),
             PeerRequest::Wake { key, kind } => redis.waiters.wake(key, kind),
-            PeerRequest::Publish { kind, channel, payload } => {
-                let on_done = move |counts: Vec<u64>| respond(PeerResponse::Receivers(counts[0]));
-                node.deliver(vec![Publication { kind, channel, payload }], on_done);
-            }
             PeerRequest::FollowFilter { is_first, lease_ms } => {
                 let respond = move |update| respond(PeerResponse::Filter(Box::new(update)));
                 redis.broker.filter.follow(self.link, is_first, Duration::from_millis(lease_ms.into()), respond);

@@ -4,10 +4,9 @@
 //! once a peer reports that. The decision is stored and final. From then on the node has no data link with an older
 //! release, and does not let one join.
 //!
-//! Every connected peer decodes the messages of [`PEER_VERSION_MIN`](kv_wire::release::PEER_VERSION_MIN), so those need
-//! no gate. Stored formats still do: an older release may reopen the store until every member has been upgraded.
-//! From then on it must not, so the disk writer raises the data directory's [format](Feature::directory_format) before
-//! it stores anything else.
+//! Every connected peer decodes the messages and formats of [`PEER_VERSION_MIN`], so those need no gate. The previous
+//! release may reopen the store until every member has been upgraded. From then on it must not, so the disk writer
+//! raises the data directory's [format](FeatureGate::directory_format) before it stores anything else.
 
 use std::io;
 use std::sync::OnceLock;
@@ -15,9 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use kv_storage::{Batch, Engine, Space, StorageError};
-use kv_wire::handshake::{
-    VERSION_6, VERSION_7, VERSION_8, VERSION_9, VERSION_10, VERSION_OF_COLLECTIONS, VERSION_OF_STREAMS,
-};
+use kv_wire::handshake::{PEER_VERSION_MIN, VERSION_10};
 use kv_wire::peer::PeerRequest;
 use tokio::sync::watch;
 
@@ -32,69 +29,21 @@ const POLL: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u16)]
 pub enum Feature {
-    Collections = VERSION_OF_COLLECTIONS,
-    /// Also field TTLs.
-    Streams = VERSION_OF_STREAMS,
-    /// The stored encodings that release 0.1.4 adds.
-    Version6 = VERSION_6,
-    /// The messages and stored encodings that release 0.1.5 adds.
-    Version7 = VERSION_7,
-    /// Those that release 0.1.6 adds.
-    Version8 = VERSION_8,
-    /// Those that release 0.1.7 adds.
-    Version9 = VERSION_9,
-    /// Those that release 0.1.8 adds.
+    /// The messages and stored encodings that release 0.1.8 adds.
     Version10 = VERSION_10,
 }
 
 impl Feature {
-    const ALL: [Feature; 7] = [
-        Feature::Collections,
-        Feature::Streams,
-        Feature::Version6,
-        Feature::Version7,
-        Feature::Version8,
-        Feature::Version9,
-        Feature::Version10,
-    ];
+    const ALL: [Feature; 1] = [Feature::Version10];
 
     /// The newest feature of a protocol version.
     pub fn of(version: u16) -> Option<Feature> {
         Feature::ALL.into_iter().rfind(|feature| *feature as u16 <= version)
     }
 
-    pub fn announcement(self) -> PeerRequest {
-        match self {
-            Feature::Collections => PeerRequest::EnableCollections,
-            Feature::Streams => PeerRequest::EnableStreams,
-            Feature::Version6 => PeerRequest::EnableVersion6,
-            Feature::Version7 => PeerRequest::EnableVersion7,
-            Feature::Version8 => PeerRequest::EnableVersion8,
-            Feature::Version9 => PeerRequest::EnableVersion9,
-            Feature::Version10 => PeerRequest::EnableVersion10,
-        }
-    }
-
-    /// The format of a data directory that may have this feature's records. The previous release must not know it.
-    fn directory_format(self) -> u64 {
-        match self {
-            Feature::Collections | Feature::Streams => 3,
-            // Releases 0.1.5 and 0.1.6 added records without a new format, and refuse any later one.
-            Feature::Version6 | Feature::Version7 | Feature::Version8 => 4,
-            Feature::Version9 => 5,
-            Feature::Version10 => 6,
-        }
-    }
-
     /// In [`Space::Meta`].
     fn key(self) -> &'static [u8] {
         match self {
-            Feature::Collections => b"collections-enabled",
-            Feature::Streams => b"streams-enabled",
-            Feature::Version6 => b"version-6-enabled",
-            Feature::Version7 => b"version-7-enabled",
-            Feature::Version8 => b"version-8-enabled",
-            Feature::Version9 => b"version-9-enabled",
             Feature::Version10 => b"version-10-enabled",
         }
     }
@@ -119,20 +68,19 @@ impl From<PeerLacksFeature> for io::Error {
 }
 
 pub struct FeatureGate {
-    /// The number of the newest enabled feature, or zero.
+    /// The protocol version that every member is known to have.
     version: AtomicU16,
     /// The same, when the node started.
     version_at_start: u16,
     is_unsaved: AtomicBool,
     changes: watch::Sender<Option<Feature>>,
-    started: Moment,
     /// When the node first connected to a peer.
     first_link: OnceLock<Moment>,
 }
 
 impl FeatureGate {
     pub fn load(engine: &dyn Engine) -> Result<FeatureGate, StorageError> {
-        let mut version = 0;
+        let mut version = PEER_VERSION_MIN;
         for feature in Feature::ALL {
             match engine.get(Space::Meta, feature.key()) {
                 Ok(Some(_)) => version = feature as u16,
@@ -147,12 +95,11 @@ impl FeatureGate {
             version_at_start: version,
             is_unsaved: false.into(),
             changes,
-            started: now(),
             first_link: OnceLock::new(),
         })
     }
 
-    pub fn newest(&self) -> Option<Feature> {
+    fn newest(&self) -> Option<Feature> {
         Feature::of(self.version.load(Ordering::Relaxed))
     }
 
@@ -164,14 +111,22 @@ impl FeatureGate {
         self.version_at_start >= feature as u16
     }
 
-    /// The lowest format of a data directory that may store what is enabled, or zero.
+    /// The lowest format of a data directory that may store what is enabled. A release that cannot read those records
+    /// must not know it.
     pub(crate) fn directory_format(&self) -> u64 {
-        self.newest().map_or(0, Feature::directory_format)
+        match self.newest() {
+            None => 5,
+            Some(Feature::Version10) => 6,
+        }
     }
 
-    /// Whether collections are enabled.
-    pub fn is_enabled(&self) -> bool {
-        self.allows(Feature::Collections)
+    /// What to tell each peer. A node of the previous release has a gate too, which may still be closed because that
+    /// node is new or has an older peer. It must open before that node passes this node's data on.
+    pub(crate) fn announcement(&self) -> PeerRequest {
+        match self.newest() {
+            None => PeerRequest::EnableVersion9,
+            Some(Feature::Version10) => PeerRequest::EnableVersion10,
+        }
     }
 
     /// Checks that a node with this protocol version can decode every value.
@@ -214,16 +169,6 @@ impl FeatureGate {
         }
     }
 
-    /// Resolves when the feature is enabled.
-    pub(crate) fn until(&self, feature: Feature) -> impl Future<Output = ()> + use<> {
-        let mut changes = self.changes.subscribe();
-        async move {
-            if changes.wait_for(|newest| newest.is_some_and(|newest| newest as u16 >= feature as u16)).await.is_err() {
-                std::future::pending().await
-            }
-        }
-    }
-
     pub(crate) fn record_link(&self) {
         self.first_link.get_or_init(now);
     }
@@ -241,28 +186,22 @@ impl FeatureGate {
         }
         Some(true)
     }
-
-    /// Gives a node that has just started the time to connect to its peers.
-    pub async fn settled(&self) {
-        while !self.is_enabled() && self.started.elapsed() < STARTUP_TIME {
-            tokio::time::sleep(POLL).await;
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use kv_storage::memory::MemoryDisk;
     use kv_wire::handshake::VERSIONS;
 
     use super::*;
 
     #[test]
-    fn each_new_protocol_version_has_a_feature_with_a_new_directory_format() {
-        let newest = Feature::ALL[Feature::ALL.len() - 1];
-        assert_eq!(newest as u16, VERSIONS.1);
-        assert_eq!(newest.directory_format(), kv_storage::FORMAT_MAX);
-        for pair in Feature::ALL.windows(2).filter(|pair| pair[1] as u16 >= VERSION_9) {
-            assert!(pair[0].directory_format() < pair[1].directory_format(), "{:?} needs a new format", pair[1]);
-        }
+    fn the_newest_protocol_version_has_a_feature_with_a_new_directory_format() {
+        let gate = FeatureGate::load(&MemoryDisk::new().open()).unwrap();
+        let previous_format = gate.directory_format();
+        assert!(gate.enable(Feature::of(VERSIONS.1).unwrap()));
+        assert!(gate.check_peer(VERSIONS.1 - 1).is_err());
+        assert!(previous_format < gate.directory_format());
+        assert_eq!(gate.directory_format(), kv_storage::FORMAT_MAX);
     }
 }

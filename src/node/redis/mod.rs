@@ -94,7 +94,7 @@ pub struct RedisState {
 impl RedisState {
     pub fn open(engine: Arc<dyn Engine>) -> Result<RedisState, StorageError> {
         let gate = Arc::new(FeatureGate::load(&*engine)?);
-        let pages = Arc::new(PageStore::new(engine).with_gate(gate.clone()));
+        let pages = Arc::new(PageStore::new(engine));
         let (waiters, broker, discovery, unresolved, clients, groups, non_atomic) = Default::default();
         Ok(RedisState {
             pages,
@@ -117,14 +117,6 @@ impl RedisState {
 
     pub fn environment(&self, config: &NodeConfig, seed: u64) -> Environment {
         let (node, bytes_max) = (config.id, config.limits.message_bytes_max as usize / 4);
-        Environment {
-            node,
-            pages: self.pages.clone(),
-            may_create: self.gate.is_enabled(),
-            may_extend: self.gate.allows(Feature::Streams),
-            bytes_max,
-            seed,
-            writer: None,
-        }
+        Environment { node, pages: self.pages.clone(), bytes_max, seed, writer: None }
     }
 }

@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 
 use kv_core::mutant;
 use kv_core::sync::lock;
-use kv_wire::publication::{MessageBatch, Position, Publication, Source};
+use kv_wire::publication::{MessageBatch, Position, Source};
 
-use super::FilterVersion;
 use crate::NodeHandle;
 
 /// The position of each source's next message.
@@ -64,11 +63,6 @@ impl NodeHandle {
         self.redis.broker.deliver(batch.messages, version_max, self.backlog_bytes_max(), on_done);
     }
 
-    /// Like [`NodeHandle::receive_messages`], for messages without numbers.
-    pub(crate) fn deliver(&self, messages: Vec<Publication>, on_done: impl FnOnce(Vec<u64>) + Send + 'static) {
-        self.redis.broker.deliver(messages, FilterVersion::MAX, self.backlog_bytes_max(), on_done);
-    }
-
     pub(super) fn backlog_bytes_max(&self) -> usize {
         self.config.node.limits.link_queue_bytes_max as usize
     }
@@ -77,6 +71,7 @@ impl NodeHandle {
 #[cfg(test)]
 mod tests {
     use kv_wire::peer::TopicKind;
+    use kv_wire::publication::Publication;
 
     use super::Arrival::{AfterGap, InOrder};
     use super::*;

@@ -31,11 +31,6 @@ impl NodeHandle {
         self.redis.environment(&self.config.node, self.env.timestamp())
     }
 
-    /// Waits out the moment after a node's first start in which it cannot know whether its peers support collections.
-    pub async fn await_collections(&self) {
-        self.redis.gate.settled().await;
-    }
-
     /// Runs a read-only program on `values`, the result of a read, on one of the other `replicas` that answered it.
     ///
     /// # Errors

@@ -14,7 +14,6 @@ use kv_core::sync::lock;
 use kv_core::version::Object;
 use kv_storage::{Engine, Ranges, Space, StorageError};
 
-use crate::redis::{Feature, FeatureGate};
 use crate::store::disk::Ticket;
 
 /// In [`Space::Meta`]. The length-prefixed bucket, the length-prefixed name and the slot follow.
@@ -28,7 +27,6 @@ pub struct PageStore {
     engine: Arc<dyn Engine>,
     /// The writes that are on their way to the engine, by key prefix. The disk queue's limit bounds them.
     in_flight: Mutex<BTreeMap<Bytes, StagedWrites>>,
-    gate: Option<Arc<FeatureGate>>,
 }
 
 /// The new content of each slot that one write changes, sorted by slot.
@@ -94,12 +92,7 @@ pub fn get_within_allowance(engine: &dyn Engine, key: &[u8]) -> PageResult<Resul
 
 impl PageStore {
     pub fn new(engine: Arc<dyn Engine>) -> PageStore {
-        PageStore { engine, in_flight: Mutex::default(), gate: None }
-    }
-
-    /// Lets commands use the encodings that the cluster has enabled.
-    pub(crate) fn with_gate(self, gate: Arc<FeatureGate>) -> PageStore {
-        PageStore { gate: Some(gate), ..self }
+        PageStore { engine, in_flight: Mutex::default() }
     }
 
     /// Makes a write of the key with this prefix visible before the engine has it.
@@ -152,14 +145,6 @@ impl PageSource for PageStore {
             lock(&self.in_flight).get(&stored[..stored.len() - size_of::<u64>()]).and_then(|writes| writes.get(slot));
         let page = staged.map_or_else(|| get_within_allowance(&*self.engine, &stored)?.map_err(page_error), Ok)?;
         allowance::spend(READ_COST + page.as_ref().map_or(0, Bytes::len)).map(|()| page)
-    }
-
-    fn supports_deleted_consumers(&self) -> bool {
-        self.gate.as_ref().is_some_and(|gate| gate.allows(Feature::Version6))
-    }
-
-    fn supports_version_8(&self) -> bool {
-        self.gate.as_ref().is_some_and(|gate| gate.allows(Feature::Version8))
     }
 }
 

@@ -116,10 +116,9 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
     let mut wanted = Users::clone(&current);
     change(&mut wanted)?;
     let is_changed = wanted != *current;
-    if is_changed || !options.access.settings.renames.is_empty() {
+    if is_changed && wanted.needs_selectors_field() {
         let deadline = now() + CONNECT_TIME;
-        let feature = if wanted.needs_selectors_field() { Feature::Version10 } else { Feature::Version9 };
-        while !node.redis.gate.allows(feature) && now() < deadline {
+        while !node.redis.gate.allows(Feature::Version10) && now() < deadline {
             sleep(POLL).await;
         }
     }

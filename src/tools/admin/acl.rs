@@ -5,19 +5,17 @@ use kv_client::Client;
 pub use kv_coordination::registry::USERS;
 use kv_coordination::registry::users::RECORD_BYTES_MAX;
 use kv_core::access::Users;
-use kv_core::access::acl::{AclUser, NEEDS_UPGRADE, Passwords, SELECTORS_NEED_UPGRADE};
+use kv_core::access::acl::{AclUser, Passwords, SELECTORS_NEED_UPGRADE};
 use kv_wire::capabilities::ACL_SELECTORS;
 use kv_wire::report::{Inspect, Inspection, NO_PASSWORD_GAUGE};
 
-/// A node lists `ACL SETUSER` only once every member can enforce rules. `needs_selectors` is from
-/// [`Users::needs_selectors_field`].
+/// Checks that every member can store selectors, if [`Users::needs_selectors_field`] says so.
 pub async fn check_support(client: &Client, needs_selectors: bool) -> Result<(), CliError> {
-    let commands = client.capabilities().await?.map(|node| node.commands).unwrap_or_default();
-    let has = |wanted: &str| commands.iter().any(|name| name == wanted);
-    if !has("acl|setuser") {
-        return Err(CliError::Usage(NEEDS_UPGRADE.into()));
+    if !needs_selectors {
+        return Ok(());
     }
-    if needs_selectors && !has(ACL_SELECTORS) {
+    let commands = client.capabilities().await?.map(|node| node.commands).unwrap_or_default();
+    if !commands.iter().any(|name| name == ACL_SELECTORS) {
         return Err(CliError::Usage(SELECTORS_NEED_UPGRADE.into()));
     }
     Ok(())

@@ -12,7 +12,6 @@ use futures_util::stream::FuturesUnordered;
 use kv_core::id::StoreId;
 use kv_core::mutant;
 use kv_core::sync::lock;
-use kv_node::redis::Feature;
 use kv_node::runtime::env::{BootTime, Env};
 use kv_node::runtime::tasks;
 use tokio::sync::{Notify, watch};
@@ -91,7 +90,7 @@ impl ReadLease {
         let host = &self.replica.storage.host;
         loop {
             self.renewal_due.notified().await;
-            if *is_serving.borrow() && host.has_read_lease() && host.node().redis.gate.allows(Feature::Version7) {
+            if *is_serving.borrow() && host.has_read_lease() {
                 // Reads are confirmed one by one if this fails.
                 _ = timeout(LEASE_TIME, self.renew()).await;
             }

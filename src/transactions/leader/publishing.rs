@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, Shared};
-use kv_node::redis::{Feature, Publisher};
+use kv_node::redis::Publisher;
 use kv_wire::publication::{Position, Source};
 use tokio::time::sleep;
 
@@ -37,10 +37,8 @@ impl GroupPublisher {
 
     /// Counts the messages in the batch's header. Those of the previous batch must have been published.
     pub fn record<R>(&self, batch: &mut Batch, finished: &[Finished<R>]) {
-        if self.host.node().redis.gate.allows(Feature::Version6) {
-            let count: usize = finished.iter().map(|finished| finished.messages.len()).sum();
-            batch.header.published = self.publisher.next_number() + count as u64;
-        }
+        let count: usize = finished.iter().map(|finished| finished.messages.len()).sum();
+        batch.header.published = self.publisher.next_number() + count as u64;
     }
 
     /// Queues the messages of a committed batch at once. `None` if there are none.

@@ -18,7 +18,7 @@ impl Leadership {
         let others = || situation.voters.iter().flatten().filter(|id| **id != situation.own);
         let is_unwritable = |id: &ReplicaId| self.status(*id).is_some_and(|status| !status.can_write());
         let is_blocked = self.replica.storage.is_blocked();
-        if !host.has_read_only_mode() || !is_blocked && !others().any(is_unwritable) {
+        if !is_blocked && !others().any(is_unwritable) {
             return false;
         }
         // Raft may be unable to notice a later term, because it waits for the disk.

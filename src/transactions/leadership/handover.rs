@@ -6,7 +6,6 @@ use std::time::Duration;
 use kv_core::id::StoreId;
 use kv_core::impairment::{Cause, Fitness};
 use kv_core::sync::lock;
-use kv_node::redis::Feature;
 use kv_node::runtime::env::now;
 use tokio::time::{sleep, timeout};
 
@@ -79,8 +78,7 @@ impl Leadership {
         leader.lease.give_up();
         self.group.set_leader(None);
         let is_impaired = self.rank(replica.id.store).fitness != Fitness::Healthy || replica.storage.is_stalled();
-        let may_return = self.group.host.node().redis.gate.allows(Feature::Version7);
-        let message = if is_impaired && may_return { RaftMessage::StandIn } else { RaftMessage::TakeOver };
+        let message = if is_impaired { RaftMessage::StandIn } else { RaftMessage::TakeOver };
         let began = now();
         let hand_over = async {
             let mut has_asked = false;

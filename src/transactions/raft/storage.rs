@@ -180,7 +180,7 @@ impl Storage {
     pub async fn write_log(&self, batch: Batch) -> Result<(), String> {
         let services = &self.host.services;
         let write = async || {
-            if !services.gate.is_exhausted() || !self.host.has_read_only_mode() {
+            if !services.gate.is_exhausted() {
                 return services.write(batch.clone()).await;
             }
             let written = services.write_from_reserve(batch.clone()).await;

@@ -10,7 +10,6 @@ use kv_coordination::registry::{self, HoldDecision, ReshardStep};
 use kv_core::id::StoreId;
 use kv_core::request::Failure;
 use kv_core::shard::ShardSpec;
-use kv_node::redis::Feature;
 use kv_node::runtime::env::now;
 use kv_wire::group::ShardReport;
 use kv_wire::resharding::{DiskNeed, ReshardCommand, ReshardPlan, ReshardRequest};
@@ -83,9 +82,6 @@ impl Transactions {
     ) -> Result<ReshardPlan, Failure> {
         let view = self.read_registry(session).await?;
         let children = view.plan_resharding(bucket, count).map_err(|error| Failure::Invalid(error.to_string()))?;
-        if !self.node().redis.gate.allows(Feature::Version9) {
-            return Err(refusal(bucket, "with keys, that needs release 0.1.7 on every member; upgrade the others"));
-        }
         let name = Bytes::from(bucket.to_owned());
         let parents = self.report_led_shards(&name).await?;
         // After a restart, the replicas know of earlier cross-slot transactions only once a leader has applied its log.

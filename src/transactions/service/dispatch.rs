@@ -14,7 +14,6 @@ use kv_core::shard::{Shard, SlotRange, Usage};
 use kv_core::sync::lock;
 use kv_node::actors::coordinator::messages::OrderedCall;
 use kv_node::groups::{BackupSource, GroupFault, Groups, Pending, Responder, SearchUsage, SnapshotScope};
-use kv_node::redis::Feature;
 use kv_node::runtime::env::Moment;
 use kv_node::runtime::tasks;
 use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
@@ -57,9 +56,6 @@ impl Groups for Transactions {
             }
             Ok(Envelope::ShardUsage(bucket)) => {
                 responder.send(encode(&usage::of_led(&self.shards(&bucket).unwrap_or_default())))
-            }
-            Ok(Envelope::ShardSizes(bucket)) => {
-                responder.send(encode(&usage::sizes_of_led(&self.shards(&bucket).unwrap_or_default())))
             }
             Ok(Envelope::AllUsage) => responder.send(encode(&usage::of_led(&self.all()))),
             Ok(Envelope::Resharding { bucket, checks_disk }) => {
@@ -224,12 +220,6 @@ impl Groups for Transactions {
         let services = self.services.clone();
         let shared = self.shared.clone();
         Box::pin(async move {
-            // A leader of an earlier release would truncate the logs of all replicas.
-            if !services.node.redis.gate.allows(Feature::Version9) {
-                return Ok(HistoryResponse::Refused(
-                    "some node has not been seen to run release 0.1.7 or later".into(),
-                ));
-            }
             shared.log_retention.request(&services, bytes).await;
             Ok(HistoryResponse::Kept { now_ms: services.node.env.wall_ms() })
         })

@@ -65,7 +65,6 @@ pub struct Totals {
     pub bytes: u64,
     /// The XOR of all checksums of records and index entries. A replica compares its disk with this.
     pub digest: u64,
-    /// Release 0.1.5 cannot decode it.
     #[serde(default, skip_serializing_if = "IndexState::is_unused")]
     pub indexes: IndexState,
 }
@@ -119,7 +118,7 @@ pub struct Batch {
     pub changes: Bytes,
     /// The hashes of the names that the batch creates, for `WATCH`.
     pub created: Vec<u64>,
-    /// Further keys, each with a delta in place of its value. Release 0.1.5 cannot decode it.
+    /// Further keys, each with a delta in place of its value.
     #[serde(default, with = "kv_core::blob", skip_serializing_if = "Bytes::is_empty")]
     pub deltas: Bytes,
 }

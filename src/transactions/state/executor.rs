@@ -308,7 +308,7 @@ impl<R: Requester> Executor<R> {
             self.transaction.store_resident();
             self.end_run();
         }
-        let batch = self.transaction.layers.lock().seal(self.transaction.input.allows_version_8);
+        let batch = self.transaction.layers.lock().seal();
         (batch, std::mem::take(&mut self.finished))
     }
 

@@ -20,8 +20,6 @@ struct LimitedPages {
     /// See [`Transaction::read_bytes`].
     bytes: Arc<AtomicUsize>,
     bytes_max: usize,
-    has_older_nodes: bool,
-    allows_version_8: bool,
 }
 
 impl PageSource for LimitedPages {
@@ -34,27 +32,12 @@ impl PageSource for LimitedPages {
     fn check_listed(&self, count: usize) -> PageResult<()> {
         if count > self.bytes_max / ELEMENT_BYTES_MIN { Err(PageError::read_limit()) } else { Ok(()) }
     }
-
-    fn supports_deleted_consumers(&self) -> bool {
-        !self.has_older_nodes
-    }
-
-    fn supports_version_8(&self) -> bool {
-        self.allows_version_8
-    }
 }
 
 impl Transaction {
     pub(super) fn pages_of(&self, tree: u64) -> Arc<dyn PageSource> {
         let layers = self.layers.clone();
         let bytes_max = self.settings.current_bytes_max();
-        Arc::new(LimitedPages {
-            layers,
-            tree: self.tree_key(tree),
-            bytes: self.read_bytes.clone(),
-            bytes_max,
-            has_older_nodes: self.input.has_older_nodes,
-            allows_version_8: self.input.allows_version_8,
-        })
+        Arc::new(LimitedPages { layers, tree: self.tree_key(tree), bytes: self.read_bytes.clone(), bytes_max })
     }
 }

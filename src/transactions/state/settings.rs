@@ -73,12 +73,6 @@ pub struct Input {
     pub now_ms: u64,
     /// Whether only transactions that add no data may commit.
     pub is_disk_full: bool,
-    /// Whether a node of release 0.1.3 could become the next leader.
-    pub has_older_nodes: bool,
-    /// Whether all nodes can read paged strings, deltas and blobs.
-    pub allows_version_8: bool,
-    /// Whether all nodes can keep the indexes of release 0.1.7.
-    pub allows_version_9: bool,
     /// Whether all nodes name the command of a flush that has several parts.
     pub marks_flushes: bool,
     /// Whether all nodes can decode [`super::Header::cross_slot`], and a step without an effect may start a batch.

@@ -35,9 +35,8 @@ impl Header {
 impl Transaction {
     /// Applies to the following steps.
     pub(super) fn set_input(&mut self, input: Input) {
-        // A collection remembers the features with which it was decoded, and a full disk needs exact records.
-        let rules = |input: Input| (input.has_older_nodes, input.allows_version_8, input.is_disk_full);
-        if rules(input) != rules(self.input) {
+        // A full disk needs exact records.
+        if input.is_disk_full != self.input.is_disk_full {
             self.drop_resident();
         }
         self.input = input;

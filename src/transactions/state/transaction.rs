@@ -241,14 +241,9 @@ impl Transaction {
         Setting { limits, now_ms: self.now_ms(), on_siblings: OnSiblings::Error }
     }
 
-    #[inline]
-    pub fn allows_version_8(&self) -> bool {
-        self.input.allows_version_8
-    }
-
     pub fn environment(&mut self) -> Environment {
         let (node, bytes_max, pages) = (self.settings.node, usize::MAX, self.layers.clone());
-        Environment { node, pages, may_create: true, may_extend: true, bytes_max, seed: self.random(), writer: None }
+        Environment { node, pages, bytes_max, seed: self.random(), writer: None }
     }
 
     pub fn key(&self, name: &Bytes) -> Key {

@@ -52,8 +52,7 @@ impl Supervisor {
         if is_active && self.group.is_founding(spec) {
             return self.found(spec).await;
         }
-        // A node of release 0.1.5 would overlook a retired replica in a recovery.
-        if self.must_retire(spec, is_active) && (self.host.keeps_replicas() || self.is_removed(spec, false).await) {
+        if self.must_retire(spec, is_active) {
             self.retire().await?;
         }
         let has_replica = lock(&self.group.local).stored.is_some();
@@ -63,7 +62,7 @@ impl Supervisor {
                 self.discard_unusable().await?;
             }
         } else if !self.host.targets().contains(&self.host.store()) {
-            if (has_replica || has_retired) && self.is_removed(spec, true).await {
+            if (has_replica || has_retired) && self.is_removed(spec).await {
                 self.discard_current().await?;
                 self.discard_retired().await?;
             }
@@ -83,7 +82,7 @@ impl Supervisor {
         let is_excluded = lock(&self.group.local).is_excluded;
         is_excluded
             || is_active && (generation < spec.generation || is_ahead)
-            || !self.host.keeps_replicas() && self.group.is_damaged()
+            || mutant!(DiscardDamagedReplica) && self.group.is_damaged()
     }
 
     /// Whether the current replica has caught up, and the group has enough voters to serve.
@@ -94,7 +93,7 @@ impl Supervisor {
     }
 
     /// Whether the leader has committed a membership without this store.
-    async fn is_removed(&mut self, spec: &GroupSpec, must_serve: bool) -> bool {
+    async fn is_removed(&mut self, spec: &GroupSpec) -> bool {
         if now() < self.discard_at || self.leadership.is_some() {
             return false;
         }
@@ -103,7 +102,7 @@ impl Supervisor {
         // The leader's answer must be newer than any membership that this replica knows.
         let known = self.group.replica().and_then(|replica| *replica.membership().log_id());
         leading.is_some_and(|leading| {
-            (leading.is_serving || !must_serve)
+            leading.is_serving
                 && leading.applied >= known
                 && leading.members.iter().all(|id| id.store != self.host.store())
         })
@@ -112,7 +111,7 @@ impl Supervisor {
     /// Writes the first entry of a generation.
     async fn found(&mut self, spec: &GroupSpec) -> Result<(), String> {
         // A recovery never chooses an excluded replica, so this one may have lost entries since it was chosen.
-        let is_excluded = spec.generation > 0 && self.host.keeps_replicas() && lock(&self.group.local).is_excluded;
+        let is_excluded = spec.generation > 0 && lock(&self.group.local).is_excluded;
         let Some(may_have_founded) = self.may_have_founded(spec).await else { return Ok(()) };
         if is_excluded || may_have_founded {
             self.retire().await?;
@@ -142,7 +141,7 @@ impl Supervisor {
 
     /// Whether this store's journal was cut, and another store has a longer log.
     async fn is_behind_after_cut(&self, own: &ReplicaStatus) -> bool {
-        if self.last_cut.is_none() || !self.host.keeps_replicas() {
+        if self.last_cut.is_none() {
             return false;
         }
         let statuses: Vec<_> = self.host.statuses(self.host.targets().into_iter().collect()).collect().await;

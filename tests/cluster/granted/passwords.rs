@@ -10,7 +10,6 @@ use kv_test_support::cli::cli;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::{Outcome, Release, run};
 use kv_test_support::resp::Redis;
-use kv_test_support::wait::until_true;
 use kv_testing::relay::{Cut, Link, Relays};
 use kv_wire::password::Password;
 
@@ -90,8 +89,6 @@ async fn passwords_work_with_a_node_and_the_cli_of_the_previous_release() {
     let mut nodes = Nodes::prepare(2, "");
     nodes.cluster.run_program(1, &server);
     nodes.run_all().await;
-    let is_upgraded = |id| nodes.cluster.log(id).contains("enabled the features of protocol version 9");
-    until_true("both nodes enable passwords", async || is_upgraded(1) && is_upgraded(2)).await;
     assert_eq!(with_password(&nodes, "user add web", "password").0, 0);
     for command in
         ["user grant web all", "backup saved --user web", "user remove web", "restore saved --overwrite-metadata"]

@@ -20,9 +20,7 @@ use crate::id::NodeId;
 
 /// The user of the clients that name none.
 pub const DEFAULT_USER: &str = "default";
-/// A node of an earlier release would refuse these users, and drop their rules with its next change of any user.
-pub const NEEDS_UPGRADE: &str =
-    "no user was changed: ACL rules need release 0.1.7 on every member; start, upgrade or remove the others first";
+/// A node of release 0.1.7 would refuse these users, and drop their selectors with its next change of any user.
 pub const SELECTORS_NEED_UPGRADE: &str = "no user was changed: selectors, db= and patterns other than prefix* need \
                                           release 0.1.8 on every member; start, upgrade or remove the others first";
 

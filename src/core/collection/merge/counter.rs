@@ -89,7 +89,7 @@ impl Counter {
         let data_type = DataType::Counter;
         let inline = self.entries.iter().map(|entry| Element { data_type, key: Bytes::new(), entry: entry.clone() });
         let heads = vec![Head { stamp, data_type, created: self.created, expires_ms }];
-        let ttl_writes = self.ttl.commit(stamp.dot, data_type, expires_ms);
+        let ttl_writes = Some(self.ttl.commit(stamp.dot, data_type, expires_ms));
         Header { heads, ttl_writes, actors: vec![], inline: inline.collect() }.encode(&[], false)
     }
 

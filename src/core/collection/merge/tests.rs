@@ -48,7 +48,6 @@ struct Replica {
     life: Life,
     /// The value of its last write, with only the changed pages.
     patch: Option<Bytes>,
-    has_ttl_register: bool,
 }
 
 struct NoPages;
@@ -74,7 +73,7 @@ fn add(collection: &mut Collection, number: u32, value: u64) {
 
 impl Replica {
     fn new(incarnation: u64) -> Replica {
-        Replica { record: Record::default(), life: Life::begin(incarnation), patch: None, has_ttl_register: true }
+        Replica { record: Record::default(), life: Life::begin(incarnation), patch: None }
     }
 
     fn object(&self) -> &Object {
@@ -94,22 +93,11 @@ impl Replica {
         };
         let stamp = Stamp::after(from_wall_us(now_ms * 1000).max(context.time), self.record.next_dot(&mut self.life));
         let writer = Some(Writer { stamp, creates: true });
-        let environment = Environment {
-            node: NodeId(1),
-            pages: pages.clone(),
-            may_create: true,
-            may_extend: true,
-            bytes_max: 0,
-            seed: 0,
-            writer,
-        };
+        let environment = Environment { node: NodeId(1), pages: pages.clone(), bytes_max: 0, seed: 0, writer };
         let values = Value::all(self.object(), now_ms);
         let counter = Counter::of(self.object(), now_ms).filter(|_| !values.is_empty());
         let mut state = KeyState::new(key.clone(), values, None).with_environment(environment);
         state.set_counter(counter);
-        if self.has_ttl_register {
-            state.enable_ttl_register();
-        }
         apply(&mut state, stamp, now_ms, command);
         if !state.is_changed() {
             return;

@@ -59,7 +59,7 @@ impl Tracker {
         });
         let used = self.actors.iter().rposition(|(_, entries)| *entries > 0).map_or(0, |last| last + 1);
         let heads = vec![Head { stamp, data_type, created: self.created, expires_ms }];
-        let ttl_writes = self.ttl.clone().commit(stamp.dot, data_type, expires_ms);
+        let ttl_writes = Some(self.ttl.clone().commit(stamp.dot, data_type, expires_ms));
         Header { heads, ttl_writes, actors: self.actors[..used].to_vec(), inline: inline.collect() }.encode(body, false)
     }
 

@@ -37,8 +37,7 @@ impl TtlWrite {
         object.newest_command().and_then(TtlWrite::of_string)
     }
 
-    /// The stored form. Clients of 0.1.3 decode and merge values for backups, so it is an entry that they preserve and
-    /// that changes no value: a counter's total of zero. Unlike a counter's own entries, it has a key.
+    /// The stored form, which changes no value: a counter's total of zero. Unlike a counter's own entries, it has a key.
     pub fn to_element(self) -> Element {
         let mut key = vec![self.data_type.code()];
         put_number(&mut key, self.expires_ms.map_or(0, |at| at.saturating_add(1)));
@@ -67,7 +66,6 @@ pub(super) fn longest(expiries: impl Iterator<Item = Option<u64>>) -> Option<Opt
 #[derive(Clone, Default, Debug)]
 pub struct TtlRegister {
     writes: Vec<TtlWrite>,
-    is_enabled: bool,
     is_written: bool,
 }
 
@@ -77,12 +75,7 @@ impl TtlRegister {
         let mut writes = Vec::from_iter(stored.chain(string).filter(|write| write.data_type == data_type));
         writes.sort_unstable();
         writes.dedup();
-        TtlRegister { writes, is_enabled: header.ttl_writes.is_some(), is_written: false }
-    }
-
-    /// Stores the register with the value. Nodes of 0.1.3 would derive another expiry from it.
-    pub(crate) fn enable(&mut self) {
-        self.is_enabled = true;
+        TtlRegister { writes, is_written: false }
     }
 
     /// Records that a command has set or cleared the TTL.
@@ -91,14 +84,14 @@ impl TtlRegister {
     }
 
     /// What the write `dot` stores. It gives the value the expiry `expires_ms`.
-    pub(super) fn commit(&mut self, dot: Dot, data_type: DataType, expires_ms: Option<u64>) -> Option<Vec<TtlWrite>> {
+    pub(super) fn commit(&mut self, dot: Dot, data_type: DataType, expires_ms: Option<u64>) -> Vec<TtlWrite> {
         if std::mem::take(&mut self.is_written) || mutant!(EveryWriteSetsTtl) {
             self.writes = vec![TtlWrite { dot, data_type, expires_ms, command_time: None }];
         }
         // The expiry differs if a write has outlived the deadline.
-        if !self.is_enabled || longest(self.writes.iter().map(|write| write.expires_ms)) != Some(expires_ms) {
+        if longest(self.writes.iter().map(|write| write.expires_ms)) != Some(expires_ms) {
             self.writes.clear();
         }
-        self.is_enabled.then(|| self.writes.clone())
+        self.writes.clone()
     }
 }

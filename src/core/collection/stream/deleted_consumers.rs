@@ -11,7 +11,7 @@ use crate::collection::garbage::visible_runs;
 use crate::collection::page::{join_numbers, split_numbers};
 use crate::collection::root::Index;
 use crate::collection::tree::Place;
-use crate::collection::{Collection, End, Kind, PageResult, PageSource};
+use crate::collection::{Collection, End, Kind, PageResult};
 
 /// Starts the key of a mark. No group has this number.
 const DELETED: u64 = u64::MAX;
@@ -27,18 +27,8 @@ fn mark(group: u64, consumer: u64) -> Vec<u8> {
 }
 
 impl Collection {
-    /// Returns the number of its pending entries, which are removed too.
-    pub fn remove_consumer(&mut self, group: &Group, consumer: &Consumer) -> PageResult<usize> {
-        let pending = self.pending_len(group, Some(consumer))?;
-        self.remove_owned(group.number, consumer.number, pending)?;
-        self.remove_key(Index::Second, &group.key(CONSUMERS, &consumer.name)).map(|()| pending)
-    }
-
-    /// Like [`Collection::remove_consumer`], but may leave pending entries as garbage.
+    /// Returns the number of its pending entries, which are removed or become garbage.
     pub fn discard_consumer(&mut self, group: &Group, consumer: &Consumer, now_ms: u64) -> PageResult<usize> {
-        if !self.source().is_some_and(PageSource::supports_deleted_consumers) {
-            return self.remove_consumer(group, consumer);
-        }
         let pending = self.pending_len(group, Some(consumer))?;
         if !self.remove_owned(group.number, consumer.number, REMOVED_AT_ONCE_MAX)? {
             self.put(Index::Second, Place::Sorted, &mark(group.number, consumer.number), &[])?;

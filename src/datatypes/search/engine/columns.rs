@@ -4,7 +4,6 @@ use bytes::Bytes;
 use kv_core::collection::Kind;
 
 use super::Scope;
-use crate::found::Phase;
 use crate::matches::{KEY_PROPERTY, SCORE_PROPERTY};
 use crate::query::Query;
 use crate::request::{Column, Request};
@@ -91,13 +90,11 @@ fn origin(column: &Column, request: &Request, query: &Query, scope: Scope) -> Re
     }
     let Some(position) = schema.resolve(source) else { return Ok(Origin::Content(None)) };
     let field = &schema.fields[position];
-    // Release 0.1.6 normalizes nothing, and the rows of its shards may be grouped with these.
-    let may_normalize = request.is_subquery || !matches!(scope.phase, Phase::Rows);
     let is_in_record = match field.kind {
         FieldType::Numeric => true,
         FieldType::Vector(_) => false,
         // As in Redis, a step gets the normalized value of a sortable field, unless `LOAD` names the field.
-        _ if may_normalize && column.is_implicit && field.has(Flag::Sortable) => true,
+        _ if column.is_implicit && field.has(Flag::Sortable) => true,
         _ => schema.kind == Kind::Hash && !schema.sorts_in_lower_case(field),
     };
     Ok(if is_in_record { Origin::Record(position) } else { Origin::Content(Some(position)) })

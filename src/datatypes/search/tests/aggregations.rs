@@ -122,13 +122,6 @@ fn steps_have_their_documented_results_with_and_without_shards() {
 }
 
 #[test]
-fn the_rows_for_a_node_of_the_previous_release_keep_their_case() {
-    let request = Request::aggregate(&words("* GROUPBY 1 @brand")).unwrap();
-    let rows = catalog(0..2).run_phase(&request, &Phase::Rows).map(|found| found.matches);
-    assert_eq!(table(rows), "2: Acme / ACME");
-}
-
-#[test]
 fn hybrid_queries_fuse_ranks_and_scores() {
     let lines = "
         SEARCH @brand:{none} VSIM @v $v KNN 2 K 2 PARAMS 2 v c # 2: 1 0.016393442623 / 2 0.0161290322581

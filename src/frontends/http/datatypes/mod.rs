@@ -82,7 +82,7 @@ impl ObjectRequest<'_> {
         self.authorize_update(&key)?;
         let amount = parse_counter(self.backend.read_body(self.headers, body).await?.trim_ascii());
         let amount = amount.ok_or_else(|| HttpError::bad_request("the body must be a 64-bit integer"))?;
-        let sum = self.run(&key, DataType::Counter, vec![vec!["incrby".into(), amount.to_string().into()]]).await?;
+        let sum = self.run(&key, vec![vec!["incrby".into(), amount.to_string().into()]]).await?;
         Ok(if self.parameters.returnvalue { plain(sum) } else { no_content().finish() })
     }
 
@@ -93,17 +93,14 @@ impl ObjectRequest<'_> {
 
     async fn apply(&self, key: &Key, Update { data_type, commands }: Update) -> HttpResult<DataType> {
         if !commands.is_empty() {
-            self.run(key, data_type, commands).await?;
+            self.run(key, commands).await?;
         }
         Ok(data_type)
     }
 
-    async fn run(&self, key: &Key, data_type: DataType, commands: Vec<Vec<Bytes>>) -> HttpResult<i64> {
+    async fn run(&self, key: &Key, commands: Vec<Vec<Bytes>>) -> HttpResult<i64> {
         let Options { r, pr, .. } = self.parameters.read(self.n)?;
         let options = Options { r, pr, ..self.parameters.write(&self.bucket, self.n)? };
-        if data_type != DataType::Counter {
-            self.backend.with_node(Clone::clone)?.await_collections().await;
-        }
         let Answer::Edited(edited) = self.backend.execute(self.caller, update(key.clone(), commands), options).await?
         else {
             return Err(object::unexpected_answer());

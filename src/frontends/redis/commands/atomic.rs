@@ -125,7 +125,6 @@ impl Database<'_> {
         let record = self.get_for(key_use, name)?;
         let environment = self.transaction.environment();
         let mut entry = Entry::from_record(name, record, self.transaction.setting(&self.settings.limits), environment);
-        entry.allows_version_8 = self.transaction.allows_version_8();
         entry.expired_until_ms = self.transaction.expired_until_ms();
         let result = command(&mut entry);
         let (page_error, work, change) = (entry.page_error().cloned(), entry.work_bytes(), entry.into_record());

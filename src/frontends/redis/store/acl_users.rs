@@ -6,7 +6,6 @@ use std::time::Duration;
 use kv_core::access::acl::{DEFAULT_USER, Parser, Passwords};
 use kv_core::access::{Privileges, Users};
 use kv_core::sync::lock;
-use kv_node::redis::Feature;
 use kv_node::runtime::env::now;
 use kv_wire::access::passwords_of;
 use kv_wire::peer::{ClientFilter, ClientQuery};
@@ -49,11 +48,6 @@ impl Client {
         };
         if rules.is_none() && renames.is_empty() {
             return Ok(None);
-        }
-        if !self.node().redis.gate.allows(Feature::Version9) {
-            return Err(CommandError::other(
-                "the script did not run: with rename-command or ACL rules, scripts need release 0.1.7 on every member",
-            ));
         }
         let databases = DatabaseChoice {
             selected: self.caller.database_zero().database_of(&self.bucket).unwrap_or_default(),

@@ -129,9 +129,9 @@ impl Client {
         self.node().ring.load().buckets.settings(&self.bucket).resp_siblings
     }
 
-    /// Whether the key's bucket has `collections = merge`, and every member supports that.
+    /// Whether the key's bucket has `collections = merge`.
     pub fn merges(&self, key: &Key) -> bool {
-        self.node().ring.load().buckets.merges(&key.bucket) && self.node().redis.gate.is_enabled()
+        self.node().ring.load().buckets.merges(&key.bucket)
     }
 
     /// For commands that run on this node, on a key with this many values.

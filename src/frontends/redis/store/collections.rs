@@ -118,7 +118,6 @@ impl Client {
 
     /// Runs part of a command that has been authorized as a whole. A destination needs only the write permission.
     pub async fn write_part(&self, key: &Key, command: &'static str, arguments: Vec<Bytes>) -> CommandResult {
-        self.node().await_collections().await;
         only_reply(self.run_with(Right::Write, key, one_command(key, command, arguments)).await?)
     }
 

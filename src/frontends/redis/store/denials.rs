@@ -11,7 +11,7 @@ use kv_core::msgpack;
 use kv_node::clients::access::Caller;
 use kv_transactions::state::strings::{self, Strings};
 
-/// Follows the grants in a request's context if its origin accepts denials. Release 0.1.6 ignores it.
+/// Follows the grants in a request's context. Without it, a leader of release 0.1.7 reports no denials.
 const ACCEPTS_DENIALS: u8 = 1;
 /// Precedes the denials in a step's reply. No reply starts with this byte.
 const MARKER: u8 = 0xc1;
@@ -32,8 +32,7 @@ pub fn decode_context(mut context: &[u8]) -> (Option<Grants>, Denials) {
         return (None, Denials(None));
     }
     let grants = msgpack::decode_prefix(&mut context).unwrap_or_default();
-    let is_accepted = context.first() == Some(&ACCEPTS_DENIALS);
-    (Some(grants), Denials(is_accepted.then(RefCell::default)))
+    (Some(grants), Denials(Some(RefCell::default())))
 }
 
 /// The reasons of one step's denials. `None` if they are not reported.

@@ -31,9 +31,7 @@ pub fn indexed() -> impl Iterator<Item = &'static Command> {
 
 /// The commands and limits of a node.
 pub fn capabilities(node: &NodeHandle) -> Capabilities {
-    // Tools rely on this before they write users with rules.
-    let is_usable = |command: &&Command| command.name != "acl|setuser" || node.redis.gate.allows(Feature::Version9);
-    let mut commands = Vec::from_iter(indexed().filter(is_usable).map(|command| command.name.into()));
+    let mut commands = Vec::from_iter(indexed().map(|command| command.name.into()));
     if node.redis.gate.allows(Feature::Version10) {
         commands.push(ACL_SELECTORS.into());
     }

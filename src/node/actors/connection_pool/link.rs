@@ -217,8 +217,8 @@ pub(super) fn route<T>(routes: &Routes, items: Vec<T>, id: impl Fn(&T) -> u64, e
     }
 }
 
-/// The requests for one key stay in order, as do published messages. Other requests are independent, or are sent only
-/// after the replies that they depend on.
+/// The requests for one key stay in order. Other requests are independent, or are sent only after the replies that
+/// they depend on.
 pub(super) fn request_order(request: &ToReplica) -> Order {
     let of_key = |key: &Key| Order::Group(BuildHasherDefault::<DefaultHasher>::new().hash_one(key));
     match request {
@@ -236,7 +236,6 @@ pub(super) fn request_order(request: &ToReplica) -> Order {
             of_key(request.operation.key())
         }
         PeerMessage { request: PeerRequest::Forward(command), .. } => of_key(command.request.operation.key()),
-        PeerMessage { request: PeerRequest::Publish { .. }, .. } => Order::Group(0),
         // The receiver stops when it arrives.
         ToReplica::DrainedAck => Order::Last,
         _ => Order::Any,

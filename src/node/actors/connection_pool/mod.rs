@@ -116,9 +116,8 @@ impl ConnectionPool {
         }
         let oldest = self.peers.values().map(|peer| peer.version).min().unwrap_or(u16::MAX);
         let is_news = Feature::of(oldest).is_some_and(|feature| gate.enable(feature));
-        let Some(feature) = gate.newest() else { return };
         for store in self.peers.keys().filter(|store| is_news || connected == Some(**store)) {
-            self.send(*store, vec![PeerMessage { id: 0, request: feature.announcement() }]);
+            self.send(*store, vec![PeerMessage { id: 0, request: gate.announcement() }]);
         }
     }
 
@@ -199,7 +198,7 @@ impl ConnectionPool {
         self.routes.values().for_each(|route| route.do_send(StoreEvent::Lost { from: store }));
     }
 
-    fn send(&self, to: StoreId, mut messages: Vec<ToReplica>) {
+    fn send(&self, to: StoreId, messages: Vec<ToReplica>) {
         let link = self.peers.get(&to).and_then(|peer| Some((peer.outbox.as_deref()?, peer)));
         // The feature gate may have opened since the handshake. The link then ends with the peer's next message.
         let link = link.filter(|(_, peer)| self.redis.iter().all(|redis| redis.gate.check_peer(peer.version).is_ok()));
@@ -208,23 +207,18 @@ impl ConnectionPool {
         };
         let refused = match link {
             None => refuse(messages, ReplicaError::Unreachable),
-            Some((outbox, &Peer { version, ref last_seen, .. })) => {
+            Some((outbox, Peer { last_seen, .. })) => {
                 self.parts.stats.count_peer_requests(messages.len());
                 if messages.iter().any(|message| message.id() != 0) {
                     last_seen.on_request();
                 }
-                let mut refused = vec![];
-                if version < kv_wire::handshake::VERSIONS.1 {
-                    let unknown = messages.extract_if(.., |message| message.version() > version).collect();
-                    refused = refuse(unknown, ReplicaError::Older);
+                match outbox.push_batch(messages) {
+                    Ok(()) => vec![],
+                    Err((left, NotTaken::Closed)) => refuse(left, ReplicaError::Unreachable),
+                    Err((left, NotTaken::Full)) => {
+                        refuse(left, ReplicaError::Overloaded("limits.link_queue_max".into()))
+                    }
                 }
-                if let Err((left, reason)) = outbox.push_batch(messages) {
-                    refused.extend(match reason {
-                        NotTaken::Closed => refuse(left, ReplicaError::Unreachable),
-                        NotTaken::Full => refuse(left, ReplicaError::Overloaded("limits.link_queue_max".into())),
-                    });
-                }
-                refused
             }
         };
         link::route(&self.routes, refused, |(id, _)| *id, |refused| StoreEvent::Refused { from: to, refused });

@@ -47,7 +47,7 @@ impl NodeState for ClusterView {
     }
 
     fn merges(&self, bucket: &BucketSettings) -> bool {
-        bucket.kind() == BucketKind::Merging && self.redis.as_ref().is_some_and(|redis| redis.gate.is_enabled())
+        bucket.kind() == BucketKind::Merging
     }
 
     fn live(&self) -> impl Fn(StoreId) -> bool {

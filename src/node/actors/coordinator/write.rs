@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::bucket::{BlindWrite, BucketSettings};
-use kv_core::collection::{self, Collection, diff, merge, patch};
+use kv_core::collection::{self, diff, merge, patch};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::mutant;
@@ -25,7 +25,6 @@ use super::cluster::ClusterView;
 use super::overtaken::Overtaken;
 use super::request::{Header, Job, Outcome, ReplyTo};
 use crate::peers::stores::millis_left;
-use crate::redis::Feature;
 use crate::runtime::env::{Moment, now};
 
 /// Long enough to reconnect to a node that is up.
@@ -87,13 +86,13 @@ impl Content {
         }
         let decoded =
             Object::decode(object).map_err(|bad| Failure::Invalid(format!("the object is malformed: {bad}")))?;
-        check_restored_collection(cluster, &decoded)?;
+        check_restored_collection(&decoded)?;
         let (context, siblings) = (decoded.context.encode(key), decoded.values_count(cluster.env().wall_ms()));
         Ok(Content::Restored(Minted { object: object.clone(), context, siblings }))
     }
 }
 
-fn check_restored_collection(cluster: &ClusterView, object: &Object) -> Result<(), Failure> {
+fn check_restored_collection(object: &Object) -> Result<(), Failure> {
     let collections = || object.siblings.iter().filter_map(|s| Some((s.is_command(), collection::value_of(s)?)));
     if collections().next().is_none() {
         return Ok(());
@@ -102,22 +101,6 @@ fn check_restored_collection(cluster: &ClusterView, object: &Object) -> Result<(
     let is_valid = |(is_command, value)| is_command && patch::plan(None, Some(value), &|_| Ok(None)).is_ok();
     if !atomic.next().is_none_or(is_valid) || atomic.next().is_some() || merge::validate(object).is_err() {
         return Err(Failure::Invalid("the object is malformed: its collection is incomplete".into()));
-    }
-    if !cluster.redis.as_ref().is_some_and(|redis| redis.gate.is_enabled()) {
-        let reason = "the key is a Redis collection, which needs every node to be upgraded and to have connected once";
-        return Err(Failure::Invalid(reason.into()));
-    }
-    let is_extended = |value| Collection::decode(value, || None).is_ok_and(|root| root.is_extended());
-    if !cluster.redis.as_ref().is_some_and(|redis| redis.gate.allows(Feature::Streams))
-        && collections().any(|(_, value)| is_extended(value))
-    {
-        let reason = "streams and field TTLs need every node to have started with release 0.1.3 or newer";
-        return Err(Failure::Invalid(reason.into()));
-    }
-    if !cluster.redis.as_ref().is_some_and(|redis| redis.gate.allows(Feature::Version8))
-        && collections().any(|(_, value)| collection::is_blob(value))
-    {
-        return Err(Failure::Invalid(collection::NEEDS_VERSION_8.into()));
     }
     Ok(())
 }

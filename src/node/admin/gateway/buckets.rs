@@ -7,14 +7,16 @@ use kv_coordination::api::Session;
 use kv_coordination::registry::compat::EXTENSIONS_PATH;
 use kv_coordination::registry::{self, View};
 use kv_core::bucket::{BucketSettings, Buckets, PROPERTIES, PropertyChanges};
-use kv_core::compat::{Bucket, is_extension};
+use kv_core::compat::Bucket;
 use kv_core::group::Phase;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::recovery::Availability;
 use kv_core::request::Failure;
+use kv_wire::handshake::PEER_VERSION_MIN;
 use kv_wire::tree::{BucketsReport, NodeStat, TreeAnswer, TreeFailure, TreeNode};
 
 use super::Gateway;
+use crate::redis::Feature;
 
 /// More than the number of properties that a bucket has.
 const PROPERTIES_MAX: usize = 32;
@@ -129,22 +131,19 @@ impl Gateway {
         result
     }
 
-    /// A node would ignore an extension that its release does not know.
+    /// A node of the previous release would ignore a property that it does not know.
     async fn check_supported(&self, settings: &BucketSettings) -> Result<(), TreeFailure> {
-        let set = PROPERTIES.iter().filter(|property| is_extension(property) && property.is_set(settings));
-        if let Some(newest) = set.max_by_key(|property| property.since)
+        if let Some(new) =
+            PROPERTIES.iter().find(|property| property.since > PEER_VERSION_MIN && property.is_set(settings))
             && let Some(redis) = self.redis.get().and_then(Weak::upgrade)
+            && redis.gate.await_decision(Feature::Version10).await != Some(true)
         {
-            redis.gate.settled().await;
-            if redis.gate.newest().is_none_or(|feature| (feature as u16) < newest.since) {
-                let (name, value, release) =
-                    (newest.name, newest.get(settings), kv_wire::release::first_with(newest.since));
-                let reason = format!(
-                    "{name}={value} needs release {release} on every member; start, upgrade or remove the others, \
-                     then set it again"
-                );
-                return Err(TreeFailure::Invalid { reason });
-            }
+            let reason = format!(
+                "{}={} needs release 0.1.8 on every member; start, upgrade or remove the others, then set it again",
+                new.name,
+                new.get(settings)
+            );
+            return Err(TreeFailure::Invalid { reason });
         }
         Ok(())
     }

@@ -1,7 +1,5 @@
 //! Operator requests to stage, commit and inspect rebalances. The registry validates them.
 
-use std::sync::Weak;
-
 use kv_coordination::api::Session;
 use kv_coordination::registry::{self, change};
 use kv_core::recovery::StoreReport;
@@ -9,7 +7,6 @@ use kv_wire::change::{ChangeAnswer, ChangeRequest};
 use kv_wire::tree::{TreeAnswer, TreeFailure};
 
 use super::Gateway;
-use crate::redis::Feature;
 
 impl Gateway {
     pub(super) async fn change(
@@ -21,11 +18,6 @@ impl Gateway {
         Ok(TreeAnswer::Change(Box::new(answer)))
     }
 
-    /// Whether every member has started with this release, after which no older one is accepted.
-    fn is_cluster_upgraded(&self) -> bool {
-        self.redis.get().and_then(Weak::upgrade).is_some_and(|redis| redis.gate.allows(Feature::Streams))
-    }
-
     async fn survey_moving_shards(&self) -> Vec<StoreReport> {
         let groups = self.groups.get().and_then(|groups| groups.get().ok());
         let Some(survey) = groups.map(|groups| groups.survey_moving_shards()) else { return vec![] };
@@ -34,10 +26,6 @@ impl Gateway {
 
     async fn changed(&self, session: &dyn Session, request: ChangeRequest) -> Result<ChangeAnswer, registry::Error> {
         Ok(match request {
-            ChangeRequest::Stage(action) if action.as_replication().is_some() && !self.is_cluster_upgraded() => {
-                let reason = "a new replication factor needs every node to have started with release 0.1.3 or newer";
-                return Err(registry::Error::Invalid { reason: reason.into() });
-            }
             ChangeRequest::Stage(action) => ChangeAnswer::Staged(change::stage(session, action).await?),
             ChangeRequest::Clear => ChangeAnswer::Staged(change::clear(session).await?),
             ChangeRequest::Plan => ChangeAnswer::Plan(change::plan_report(&current(session).await?)),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::Cache;
-use kv_core::access::acl::{NEEDS_UPGRADE, Passwords, SELECTORS_NEED_UPGRADE};
+use kv_core::access::acl::{Passwords, SELECTORS_NEED_UPGRADE};
 use kv_core::access::{Denied, Digest, Users};
 use kv_core::id::NodeId;
 use kv_core::sync::lock;
@@ -94,12 +94,12 @@ impl NodeHandle {
         change: &(dyn Fn(&mut Users) -> Result<(), String> + Sync),
         until: Moment,
     ) -> Result<Users, TreeFailure> {
-        self.redis.gate.settled().await;
+        let mut wanted = Users::clone(&self.guard.current_users());
+        if change(&mut wanted).is_ok() && wanted.needs_selectors_field() {
+            self.redis.gate.await_decision(Feature::Version10).await;
+        }
         let checked = |users: &mut Users| {
             change(users)?;
-            if !users.acl_users().is_empty() && !self.redis.gate.allows(Feature::Version9) {
-                return Err(NEEDS_UPGRADE.into());
-            }
             if users.needs_selectors_field() && !self.redis.gate.allows(Feature::Version10) {
                 return Err(SELECTORS_NEED_UPGRADE.into());
             }

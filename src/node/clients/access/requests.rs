@@ -15,7 +15,7 @@ use kv_core::compat::Bucket;
 use kv_core::id::{NodeId, Partition};
 use kv_core::listing::Cursor;
 use kv_core::request::{Failure, Operation, Request};
-use kv_wire::access::{AccessAnswer, AccessRequest, Login, PASSWORDS_NEED_UPGRADE, UsersReport, sets_password};
+use kv_wire::access::{AccessAnswer, AccessRequest, Login, UsersReport};
 use kv_wire::boxed;
 use kv_wire::group::{CROSS_SLOT_COUNTER, GroupReport, NON_ATOMIC_COUNTER, ShardReport, ShardRoute};
 use kv_wire::index::PausedIndex;
@@ -35,7 +35,6 @@ use crate::admin::gateway::GatewayConnection;
 use crate::admin::inspector::Show;
 use crate::clients::admission::{Permit, extra_time, overloaded};
 use crate::clients::lister::messages::{Count, Counted, List};
-use crate::redis::Feature;
 use crate::runtime::env::{Moment, now};
 use crate::stats::Counter;
 
@@ -354,12 +353,6 @@ impl NodeHandle {
             }
             AccessRequest::Change { user, change } => {
                 caller.may(ADMIN)?;
-                if sets_password(&change) {
-                    self.redis.gate.settled().await;
-                    if !self.redis.gate.allows(Feature::Version7) {
-                        return Err(TreeFailure::Invalid { reason: PASSWORDS_NEED_UPGRADE.into() });
-                    }
-                }
                 let changed = self.gateway.change_user(&user, &change, until).await;
                 caller.changed(&format!("user {user} {change}"), &changed);
                 (Arc::new(changed?), true)

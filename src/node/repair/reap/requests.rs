@@ -29,9 +29,7 @@ pub(super) fn response_of(answer: ToCoordinator) -> Option<(u64, Response)> {
 fn block(store: StoreId, error: &ReplicaError) -> Block {
     match error {
         ReplicaError::Moved(_) => Block::OtherRing(store),
-        ReplicaError::Unreachable | ReplicaError::Older | ReplicaError::Late | ReplicaError::Overloaded(_) => {
-            Block::Unreachable(store)
-        }
+        ReplicaError::Unreachable | ReplicaError::Late | ReplicaError::Overloaded(_) => Block::Unreachable(store),
         ReplicaError::ReadOnly(_)
         | ReplicaError::Unreadable(_)
         | ReplicaError::Malformed(_)

@@ -112,8 +112,7 @@ impl Mover {
         let view = self.parts.ring.load_full();
         let who = node_name(whom, &view.ring);
         match (self.copied(id), &outcome) {
-            // A source of release 0.1.4 cannot tell.
-            (Some(_), Outcome::Answered(_) | Outcome::Failed(ReplicaError::Older)) => return self.complete(id, ctx),
+            (Some(_), Outcome::Answered(_)) => return self.complete(id, ctx),
             (Some(transfer), Outcome::Failed(ReplicaError::Unreadable(_))) => {
                 log::warn!("the copy of partition {} lacks a key range that {who} cannot read", transfer.partition);
                 self.partial.insert(transfer);

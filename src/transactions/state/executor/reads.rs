@@ -119,8 +119,7 @@ pub fn run_without_effect(
     now_ms: u64,
 ) -> Option<Result<Bytes, Abort>> {
     let mut has_effect = false;
-    // Only a cluster of protocol version 9 has unused databases.
-    let input = Input { now_ms, allows_version_8: true, allows_version_9: true, ..Input::default() };
+    let input = Input { now_ms, ..Input::default() };
     let result = run_and_roll_back(origin, request, settings, layers, input, |transaction| {
         transaction.encode_all()?;
         has_effect |= transaction.has_effect();

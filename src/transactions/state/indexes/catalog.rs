@@ -19,10 +19,6 @@ use crate::state::{Abort, StoredRecord, Transaction};
 pub const UNKNOWN_INDEX: &str = "Unknown Index name";
 const EXISTS: &str = "Index already exists";
 
-const NEEDS_UPGRADE: &str = "indexes are unavailable until every node has been upgraded to release 0.1.6";
-const NEEDS_VERSION_9: &str = "an index's FILTER, LANGUAGE chinese and PARTITION_SIZE are unavailable until every node \
-                               has been upgraded to release 0.1.7";
-
 const INDEXES_MAX: usize = 1000;
 const NAME_BYTES_MAX: usize = 1024;
 const CATALOG_BYTES_MAX: usize = 1 << 20;
@@ -67,7 +63,7 @@ pub(super) struct StoredIndex {
     definition: IndexDefinition,
     /// Whether any key has ever been too large for entries.
     pub has_oversized: bool,
-    /// Whether its `HNSW` fields have partitions. Release 0.1.6 can neither decode this nor keep them.
+    /// Whether its `HNSW` fields have partitions. An index of release 0.1.6 has none.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_partitions: bool,
 }
@@ -195,9 +191,6 @@ impl Transaction {
         let find = |list: &[IndexDefinition], name| list.iter().position(|own| own.names().any(|own| own == name));
         let authorize = |definition: &IndexDefinition| {
             let schema = Schema::parse(&definition.arguments).map_err(|error| format!("ERR {error}"))?;
-            if schema.needs_version_9() && !self.input.allows_version_9 {
-                return Err(format!("ERR {NEEDS_VERSION_9}; nothing was changed"));
-            }
             self.authorize_index(&schema, grants)
         };
         let remove_alias = |list: &mut [IndexDefinition], alias: &String| {
@@ -234,9 +227,7 @@ impl Transaction {
 
     fn check_definitions(&self, list: &[IndexDefinition]) -> Result<(), String> {
         let bytes_max = CATALOG_BYTES_MAX.min(self.settings.bytes_max / 8);
-        if !self.allows_version_8() {
-            Err(NEEDS_UPGRADE.into())
-        } else if list.iter().flat_map(IndexDefinition::names).any(|name| !(1..=NAME_BYTES_MAX).contains(&name.len())) {
+        if list.iter().flat_map(IndexDefinition::names).any(|name| !(1..=NAME_BYTES_MAX).contains(&name.len())) {
             Err(format!("the name of an index or alias must have 1 to {NAME_BYTES_MAX} bytes"))
         } else if list.len() > INDEXES_MAX || msgpack::encode(list).len() > bytes_max {
             Err(format!("a bucket is limited to {INDEXES_MAX} indexes and {bytes_max} bytes of definitions"))
@@ -279,8 +270,8 @@ impl Transaction {
                 continue;
             }
             self.header.version += 1;
-            let has_partitions = self.input.allows_version_9
-                && Schema::parse(&definition.arguments).is_ok_and(|mut schema| schema.enable_partitions());
+            let has_partitions =
+                Schema::parse(&definition.arguments).is_ok_and(|mut schema| schema.enable_partitions());
             indexes.push(StoredIndex { id: self.header.version, definition, has_oversized: false, has_partitions });
             if self.header.totals.keys > 0 {
                 self.replace_entry(&task_key(self.header.version, BUILD, b""), None, Some(b""))?;

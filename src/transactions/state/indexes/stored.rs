@@ -87,9 +87,7 @@ impl Transaction {
         let sum = new.map_or(0, |new| checksum(&key, new));
         let change = sum ^ old.map_or(0, |old| checksum(&key, old));
         self.header.totals.digest ^= change;
-        if self.input.allows_version_9 {
-            self.header.totals.indexes.digest ^= change;
-        }
+        self.header.totals.indexes.digest ^= change;
         self.put(key, new.map(|new| [&sum.to_be_bytes(), new].concat()).unwrap_or_default())
     }
 

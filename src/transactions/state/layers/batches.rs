@@ -11,14 +11,13 @@ use crate::state::{Batch, BatchId, delta, keys, strings};
 
 impl Layers {
     /// Makes the open layer the proposed one, if there is a change. The previous batch must have been applied.
-    pub(in crate::state) fn seal(&mut self, may_use_deltas: bool) -> Option<Batch> {
+    pub(in crate::state) fn seal(&mut self) -> Option<Batch> {
         let Speculation { term, open, proposed, created, header, .. } = &mut self.speculation;
         // Requests have skipped the expired entries, so the next leader must start from this time.
         let records_time = header.has_expired_entries() && header.time_ms > self.header.time_ms;
         let term = term.filter(|_| !open.entries.is_empty() || records_time)?;
         let is_resident = header.totals.bytes <= self.resident_bytes_max as u64;
         let (changes, deltas) = open.encode(|key| match self.committed.get(key) {
-            _ if !may_use_deltas => None,
             None if is_resident && keys::parse_page(key.bytes).is_some() => {
                 self.frozen.get(key).or_else(|| self.cache.peek(key))
             }

@@ -10,7 +10,7 @@ use kv_core::collection::patch::{PageCursor, Segment};
 use kv_core::collection::{self, AnyContents, Collection, PageError};
 use kv_core::key::Key;
 use kv_core::request::{self, Failure};
-use kv_core::value::{Record, Value};
+use kv_core::value::Record;
 use kv_core::version::Object;
 use kv_core::{allowance, msgpack};
 use kv_wire::restore::EncodedKey;
@@ -33,12 +33,10 @@ pub fn restore(key: &Key, entry: &Bytes, conflict: Conflict, transaction: &mut T
     allowance::spend(entry.len()).map_err(Abort::from)?;
     let exists = transaction.stored(&key.name)?.is_some();
     if let Some(segment) = Segment::decode(entry) {
-        check_supported(collection::is_blob(&segment.root.bytes), transaction)?;
         let keeps_value = exists && !segment.replaces;
         return add_segment(key, segment, transaction).map(|()| keeps_value);
     }
     if !exists && let Some(record) = record_of(entry, conflict, transaction.now_ms())? {
-        check_supported(matches!(&record.value, Value::Collection(new) if new.kind().is_blob()), transaction)?;
         transaction.set(&key.name, Some(record))?;
     }
     Ok(exists)
@@ -62,13 +60,6 @@ pub fn import(key: EncodedKey, replaces: bool, transaction: &mut Transaction) ->
     let Some(record) = record else { return Ok(false) };
     transaction.set(&name, Some(record))?;
     Ok(true)
-}
-
-fn check_supported(is_blob: bool, transaction: &Transaction) -> Result<(), Failure> {
-    if is_blob && !transaction.allows_version_8() {
-        return Err(Failure::Invalid(collection::NEEDS_VERSION_8.into()));
-    }
-    Ok(())
 }
 
 fn record_of(object: &Bytes, conflict: Conflict, now_ms: u64) -> Result<Option<Record>, Failure> {

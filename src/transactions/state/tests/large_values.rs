@@ -18,8 +18,7 @@ impl Leader {
         let layers = layers(&disk);
         layers.lock().begin_term(1);
         let settings = Settings { bytes_max: 32 << 20, ..Arc::into_inner(settings()).unwrap() };
-        let mut transaction = Transaction::new(settings.into(), layers.clone(), 0);
-        transaction.input.allows_version_8 = true;
+        let transaction = Transaction::new(settings.into(), layers.clone(), 0);
         Leader { layers, transaction, disk }
     }
 
@@ -30,7 +29,7 @@ impl Leader {
         self.transaction.commit().unwrap();
         let mut layers = self.layers.lock();
         layers.speculation.header = self.transaction.header;
-        let batch = layers.seal(self.transaction.input.allows_version_8).unwrap();
+        let batch = layers.seal().unwrap();
         assert!(layers.apply(1, &batch, vec![]));
         batch
     }
@@ -131,17 +130,6 @@ fn a_string_is_paged_within_the_transaction_that_creates_it() {
         transaction.set(&NAME, Some(Record::string(vec![1; 9000].into(), None, None))).unwrap();
         assert_eq!(paged(transaction).bytes(), 9000);
     });
-}
-
-#[test]
-fn the_new_formats_wait_for_their_gate() {
-    let mut leader = Leader::new();
-    leader.transaction.input.allows_version_8 = false;
-    for _ in 0..2 {
-        let batch = leader.set(&[1; 20_000]);
-        assert_eq!((batch.changes().count(), batch.deltas.len()), (1, 0));
-        assert_eq!(kv_core::msgpack::encode(&batch)[0], 0x94, "the released array of four fields");
-    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ use kv_core::allowance;
 use kv_core::collection::Collection;
 use kv_core::id::Partition;
 use kv_core::key::Key;
+use kv_core::value::paged_string::INLINE_BYTES_MAX;
 use kv_core::value::{Record, Value};
 
 use super::resident::UnstoredBase;
@@ -97,7 +98,7 @@ impl Transaction {
             return Err(Abort::TooLarge);
         }
         let is_costly_to_change = match record.as_ref().map(|record| &record.value) {
-            Some(Value::String(string)) => self.needs_pages(string),
+            Some(Value::String(string)) => string.len() > INLINE_BYTES_MAX,
             Some(Value::PagedString(_)) => bytes > LEAVES_BYTES_MAX,
             _ => false,
         };

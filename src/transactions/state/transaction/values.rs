@@ -34,10 +34,6 @@ impl Transaction {
         Some(PagedString::new(self.layers.clone(), keys::tree(self.header.namespace, stored.tree?), root))
     }
 
-    pub(super) fn needs_pages(&self, string: &[u8]) -> bool {
-        string.len() > INLINE_BYTES_MAX && self.input.allows_version_8
-    }
-
     /// Returns the record that the caller must write in place of `old`.
     pub(super) fn store_value(
         &mut self,
@@ -59,7 +55,7 @@ impl Transaction {
     fn store_string(&mut self, old: Option<&StoredRecord>, string: Bytes) -> Result<StoredValue, Abort> {
         self.adds_data |= self.input.is_disk_full && old.is_none_or(|old| old.value != string);
         let emptied = self.delete_tree(old, string.len())?;
-        if !self.needs_pages(&string) {
+        if string.len() <= INLINE_BYTES_MAX {
             return Ok((None, string));
         }
         let tree = emptied.unwrap_or(self.next_version());
@@ -73,7 +69,7 @@ impl Transaction {
         let kept_tree = old_root.and(old).and_then(|old| old.tree).filter(|_| new.has_source() && new.is_paged());
         let mut removed = BTreeSet::new();
         match kept_tree {
-            Some(_) => removed.extend(new.removed_branches().filter(|_| !self.input.has_older_nodes)),
+            Some(_) => removed.extend(new.removed_branches()),
             None => _ = self.delete_tree(old, 0)?,
         }
         let tree = kept_tree.unwrap_or(self.next_version());

@@ -84,18 +84,6 @@ fn a_stripped_string_keeps_its_deadline() {
     }
 }
 
-#[test]
-fn values_merge_as_in_release_0_1_3_until_the_register_is_enabled() {
-    for command in [Expire(2000), SetExpiring(2000)] {
-        let [mut one, mut other] = [1, 2].map(|id| Replica { has_ttl_register: false, ..Replica::new(id) });
-        one.run(1, COUNT);
-        other.receive(&one);
-        one.run(10, command);
-        other.run(20, COUNT);
-        assert_eq!(find(&merged(one.object(), other.object())).unwrap().0.expires_ms, None);
-    }
-}
-
 /// The TTL commands that a replica knows of, by their times, and those among them that another had seen.
 #[derive(Clone, Default)]
 struct Model {

@@ -12,7 +12,6 @@ use kv_transactions::state::indexes::{Index, UNKNOWN_INDEX};
 use kv_wire::index::{IndexChange, IndexDefinition};
 
 use super::parts::{self, Part, coded, no_index};
-use super::shards::require_version_9;
 use crate::arguments::Arguments;
 use crate::commands::atomic::Database;
 use crate::commands::{Scope, Task};
@@ -137,7 +136,6 @@ pub fn alter(arguments: &mut Arguments, session: &Session) -> CommandResult<Task
     client.caller.may(Need::Listing(&client.bucket, b""))?;
     let words = [&[arguments.command().into()], arguments.rest()].concat();
     parts::first_shard(&client).ok_or_else(|| no_index("ft.alter", &words[1]))?;
-    require_version_9(&client, "ft.alter")?;
     let mut step = BytesMut::new();
     put_words(&mut step, StepKind::Command, session.protocol, &words);
     Ok(Task::new(Scope::AllKeys, async move {

@@ -8,7 +8,7 @@ use kv_core::msgpack;
 use kv_core::request::Kind;
 use kv_core::shard::Shard;
 use kv_resp::{Protocol, Reply};
-use kv_search::{Found, Matches};
+use kv_search::Found;
 use kv_transactions::state::indexes::{Description, Index};
 use kv_transactions::{Group, Transactions};
 use kv_wire::index::IndexDefinition;
@@ -19,13 +19,12 @@ use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 use crate::store::group::{StepKind, decode_reply, put_words};
 use crate::store::{Client, unexpected_answer};
 
-/// Takes the place of a query's command, from protocol version 9 on. The index, a [`kv_search::Phase`] and the command
-/// follow, and then the command's other arguments.
+/// Takes the place of a query's command. The index, a [`kv_search::Phase`] and the command follow, and then the
+/// command's other arguments.
 pub const PHASE: &str = "ft.phase";
 
 #[derive(Serialize, Deserialize)]
 pub enum Part {
-    Matches(Matches),
     Info(IndexDefinition, Description),
     /// With the position at which `FT.DROPINDEX DD` continues.
     Deleted(Option<Bytes>),

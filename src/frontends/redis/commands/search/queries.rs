@@ -21,7 +21,7 @@ use crate::session::Session;
 use crate::store::{Client, unexpected_answer};
 
 const INFO: &str = "ft.info";
-/// Follows the name in the `FT.INFO` of a node that can decode [`Description::pause`]. Release 0.1.6 ignores it.
+/// Follows the name in `FT.INFO`. Without it, a leader of release 0.1.7 omits [`Description::pause`].
 const WITH_PAUSE: &str = "withpause";
 
 /// `words` follow the name of the index.
@@ -58,14 +58,14 @@ fn describe(index: &Index, database: &mut Database) -> CommandResult<Description
 /// The part of one shard among several. `words` follow the name of the index.
 pub(super) fn partial(index: &Index, command: &[u8], words: &[Bytes], database: &mut Database) -> CommandResult<Part> {
     if command == INFO.as_bytes() {
-        let mut description = describe(index, database)?;
-        if words != [WITH_PAUSE] {
-            description.pause = None;
-        }
-        return Ok(Part::Info(index.definition().clone(), description));
+        return Ok(Part::Info(index.definition().clone(), describe(index, database)?));
     }
+    // A node of release 0.1.7 sends such a query until this node's link to it has opened its feature gate.
     if command != parts::PHASE.as_bytes() {
-        return Ok(Part::Matches(search(index, &parse(command, words)?, &Phase::Rows, database)?.matches));
+        return Err(parts::coded(
+            "TRYAGAIN the cluster is being upgraded; retry, and check that every node runs release 0.1.7 or newer"
+                .into(),
+        ));
     }
     let [phase, command, words @ ..] = words else { return Err(CommandError::Syntax) };
     let phase = msgpack::decode(phase).map_err(|_| CommandError::Syntax)?;
@@ -108,9 +108,6 @@ pub async fn run_in_all_shards(
     }
     if command == INFO {
         return describe_in_all_shards(&client, words).await;
-    }
-    if matches!(command, "ft.hybrid" | "ft.tagvals") {
-        shards::require_version_9(&client, command)?;
     }
     let request = Arc::new(parse(&words[0], &words[2..])?);
     let budget = client.channel.budget();

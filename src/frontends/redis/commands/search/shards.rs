@@ -7,7 +7,6 @@ use futures_util::{StreamExt, stream};
 use kv_core::request::Kind;
 use kv_core::shard::Shard;
 use kv_core::{allowance, msgpack};
-use kv_node::redis::Feature;
 use kv_node::runtime::workers::time_limit;
 use kv_search::{Error, Found, Matches, Meter, Phase, Position, Request, Row};
 use kv_transactions::indexes;
@@ -22,19 +21,6 @@ use crate::store::{Budget, Client, unexpected_answer};
 const DEFERRED_ATTEMPTS: usize = 2;
 /// What a streaming cursor fetches at a time, from all shards together.
 const BATCH_BYTES: usize = 2 << 20;
-
-/// Before that, an older node may lead a shard.
-fn allows_phases(client: &Client) -> bool {
-    client.node().redis.gate.allows(Feature::Version9)
-}
-
-pub fn require_version_9(client: &Client, command: &str) -> CommandResult<()> {
-    if allows_phases(client) {
-        return Ok(());
-    }
-    let command = command.to_uppercase();
-    Err(CommandError::other(format!("{command} is unavailable until every node has been upgraded to release 0.1.7")))
-}
 
 /// The same as in each shard.
 pub fn rows_bytes_max(client: &Client) -> usize {
@@ -92,17 +78,13 @@ impl Query<'_> {
     }
 
     async fn run_once(&self) -> CommandResult<Outcome> {
-        if !allows_phases(self.client) {
-            let (found, _) = self.ask_all(None).await?;
-            return Ok(Outcome { matches: self.finish(found).await?, positions: vec![] });
-        }
         if self.request.has_streaming_cursor() {
-            let (found, positions) = self.ask_all(Some(self.batch(None))).await?;
+            let (found, positions) = self.ask_all(self.batch(None)).await?;
             return Ok(Outcome { matches: self.finish(found).await?, positions });
         }
         let matches = match self.client.is_sharded() {
             true => self.rank_and_load().await?,
-            false => self.ask_all(Some(Phase::Whole)).await?.0.matches,
+            false => self.ask_all(Phase::Whole).await?.0.matches,
         };
         Ok(Outcome { matches, positions: vec![] })
     }
@@ -143,14 +125,14 @@ impl Query<'_> {
     async fn rank_and_load(&self) -> CommandResult<Matches> {
         let mut attempts = 0;
         loop {
-            let (found, _) = self.ask_all(Some(Phase::Part { may_defer: attempts < DEFERRED_ATTEMPTS })).await?;
+            let (found, _) = self.ask_all(Phase::Part { may_defer: attempts < DEFERRED_ATTEMPTS }).await?;
             let is_deferred = found.is_deferred;
             let page = self.finish(found).await?;
             if !is_deferred || page.rows.is_empty() {
                 return Ok(page);
             }
             let names = page.rows.iter().map(|row| row.name.clone()).collect();
-            let (loaded, _) = self.ask_all(Some(Phase::Load(names))).await?;
+            let (loaded, _) = self.ask_all(Phase::Load(names)).await?;
             let complete = self.compute(loaded.bytes(), move |request, bytes_max, meter| {
                 request.complete(page, loaded, bytes_max, meter)
             });
@@ -166,15 +148,11 @@ impl Query<'_> {
         [&header, &self.words[2..]].concat()
     }
 
-    /// Without a phase, it uses the messages of release 0.1.6.
-    async fn ask_all(&self, phase: Option<Phase>) -> CommandResult<(Found, Vec<(Shard, Position)>)> {
-        let words = phase.map_or_else(|| self.words.into(), |phase| self.with_phase(&phase));
+    async fn ask_all(&self, phase: Phase) -> CommandResult<(Found, Vec<(Shard, Position)>)> {
+        let words = self.with_phase(&phase);
         let add = async |merged: Option<(Found, Vec<_>)>, shard, part| {
-            let more = match part {
-                Part::Found(found) => *found,
-                Part::Matches(matches) => matches.into(),
-                _ => return Err(unexpected_answer().into()),
-            };
+            let Part::Found(more) = part else { return Err(unexpected_answer().into()) };
+            let more = *more;
             let position = more.next.map(|position| (shard, position));
             let Some((all, mut positions)) = merged else { return Ok((more, Vec::from_iter(position))) };
             positions.extend(position);

@@ -77,14 +77,6 @@ impl PageSource for Disk {
     fn page(&self, key: &Key, slot: u64) -> PageResult<Option<Bytes>> {
         self.get(&page_key(key, slot))
     }
-
-    fn supports_deleted_consumers(&self) -> bool {
-        true
-    }
-
-    fn supports_version_8(&self) -> bool {
-        true
-    }
 }
 
 fn page_key(key: &Key, slot: u64) -> Bytes {
@@ -156,7 +148,7 @@ impl Transactional {
         let request = LeaderRequest::new(Language::Redis, Bytes::new(), step);
         executor.push(LeaderJob { origin: StoreId(1), request, requester: Connected });
         let ((batch, mut finished), cost) = measure(|| {
-            executor.run(Input { now_ms, allows_version_8: true, ..Input::default() });
+            executor.run(Input { now_ms, ..Input::default() });
             executor.seal()
         });
         let Finished { mut outcome, deferred, .. } = finished.pop().unwrap();
@@ -201,8 +193,6 @@ impl Ordinary {
         let environment = Environment {
             node: NodeId(1),
             pages: Arc::new(self.disk.clone()),
-            may_create: true,
-            may_extend: true,
             bytes_max: 64 << 20,
             seed: 0,
             writer: self.merges.then(|| Writer { stamp: Stamp::after(self.commits << 8, dot), creates: true }),

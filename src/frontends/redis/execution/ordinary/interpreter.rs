@@ -122,7 +122,6 @@ mod tests {
 
     use super::*;
     use crate::arguments::split;
-    use crate::error::CommandError;
     use crate::store::program::{Script, ScriptCall, decode_replies};
 
     struct NoPages;
@@ -135,15 +134,7 @@ mod tests {
 
     fn state_of(values: Vec<Value>) -> KeyState {
         let pages = std::sync::Arc::new(NoPages);
-        let environment = Environment {
-            node: NodeId(1),
-            pages,
-            may_create: true,
-            may_extend: true,
-            bytes_max: 64 << 20,
-            seed: 0,
-            writer: None,
-        };
+        let environment = Environment { node: NodeId(1), pages, bytes_max: 64 << 20, seed: 0, writer: None };
         KeyState::new(Key::bare("k"), values, None).with_environment(environment)
     }
 
@@ -194,12 +185,6 @@ mod tests {
         let replies = interpret(&program.encode().unwrap(), state, &setting).unwrap();
         assert_eq!(decode_replies(&replies), Ok(vec![Reply::Integer(0)]));
         assert_eq!(run_at(1000, state, "xack g 1"), ":1");
-    }
-
-    #[test]
-    fn collections_are_refused_without_an_environment() {
-        let (replies, is_changed) = run(ProgramMode::Atomic, "hset f v; hdel f");
-        assert_eq!((replies, is_changed), (Ok(vec![CommandError::NeedsUpgrade.into(), Reply::Integer(0)]), false));
     }
 
     #[test]

@@ -212,9 +212,6 @@ async fn send_program(
 ) -> Result<Option<Vec<Reply>>, Failure> {
     let commands = steps.iter().map(|step| string_command(step));
     let are_string_commands = commands.clone().all(|call| call.is_some());
-    if !are_string_commands {
-        client.node().await_collections().await;
-    }
     let is_batch = mode == ProgramMode::Prefix && steps.len() > 1;
     let program = if client.merges(key) && *condition == Condition::Always && steps.iter().all(|s| s.is_mergeable()) {
         to_program(key, steps, mode).into_mergeable()

@@ -6,9 +6,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use kv_core::collection::{
-    AnyContents, BLOB_BYTES_MAX, BYTES_MAX, Collection, Contents, Kind, NEEDS_VERSION_8, PageError, PageResult,
-};
+use kv_core::collection::{AnyContents, BLOB_BYTES_MAX, BYTES_MAX, Collection, Contents, Kind, PageError, PageResult};
 use kv_core::request::Failure;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -63,10 +61,6 @@ impl Entry<'_> {
         let reply = command(&mut draft)?;
         self.charge(reply.weight() + CHANGE_WORK_BYTES * draft.len().abs_diff(len));
         if draft.take_modified() {
-            if !self.exists()? {
-                self.check_may_create()?;
-            }
-            self.check_supported(&draft)?;
             let added = draft.len().saturating_sub(len);
             draft.unhide_expired_fields();
             self.remove_garbage(&mut draft, added, bytes)?;
@@ -96,7 +90,6 @@ impl Entry<'_> {
         if matches!(contents, AnyContents::Plain(contents) if contents.is_empty()) {
             return self.remove().map(drop);
         }
-        self.check_may_create()?;
         let kind = contents.kind();
         let normalized =
             kv_module_types::of(contents).map(|(module_type, blob)| module_type.contents(blob)).transpose()?;
@@ -118,9 +111,6 @@ impl Entry<'_> {
                 self.check_elements(fields.iter().flat_map(|(field, value, _)| [field, value]))?
             }
             AnyContents::Stream(stream) => {
-                if !stream.idempotency.is_unused() {
-                    self.require_version_8()?;
-                }
                 stream.entries.iter().try_for_each(|(_, words)| self.check_stream_entry(words))?
             }
             AnyContents::Json(text) => self.check_elements([text])?,
@@ -129,7 +119,6 @@ impl Entry<'_> {
         let mut collection = contents.to_collection()?;
         collection.remove_expired_fields(self.expired_until_ms, usize::MAX)?;
         let collection = self.adopt(collection)?;
-        self.check_supported(&collection)?;
         self.charge(CHANGE_WORK_BYTES * collection.len());
         self.check_size(kind, collection.bytes(), "")?;
         self.state = State::Absent;
@@ -231,10 +220,6 @@ impl Entry<'_> {
         })
     }
 
-    pub fn require_version_8(&self) -> CommandResult<()> {
-        if self.allows_version_8 { Ok(()) } else { Err(CommandError::other(NEEDS_VERSION_8)) }
-    }
-
     /// A different generator for each call.
     pub fn rng(&mut self) -> SmallRng {
         let Some(environment) = &mut self.environment else { return SmallRng::seed_from_u64(0) };
@@ -278,24 +263,6 @@ impl Entry<'_> {
             Some(writer) => collection.into_mergeable(writer.stamp),
             None => Ok(collection),
         }
-    }
-
-    fn check_supported(&self, new: &Collection) -> CommandResult<()> {
-        if new.kind().is_blob() {
-            return self.require_version_8();
-        }
-        let is_supported = !new.is_extended()
-            || self.environment.as_ref().is_some_and(|environment| environment.may_extend)
-            || matches!(self.any_collection(), Ok(Some(stored)) if stored.is_extended());
-        is_supported.then_some(()).ok_or(CommandError::other(
-            "streams and field TTLs are unavailable until every node of the cluster has started with release 0.1.3 or \
-             newer; nothing was written",
-        ))
-    }
-
-    fn check_may_create(&self) -> CommandResult<()> {
-        let may_create = self.environment.as_ref().is_some_and(|environment| environment.may_create);
-        if may_create { Ok(()) } else { Err(CommandError::NeedsUpgrade) }
     }
 
     fn check_size(&self, kind: Kind, bytes: usize, qualifier: &str) -> CommandResult<()> {

@@ -57,8 +57,6 @@ pub struct Entry<'a> {
     page_error: Option<PageError>,
     /// A list or sorted set has gone from empty to not empty, or a stream has news for its readers.
     wakes_waiters: bool,
-    /// Whether every node can read what release 0.1.6 adds.
-    pub allows_version_8: bool,
     /// A deadline up to this has passed. It is the current time, except while an AOF is replayed.
     pub expired_until_ms: u64,
     pub events: EventDetails,
@@ -78,7 +76,6 @@ impl<'a> Entry<'a> {
             counter: None,
             page_error: None,
             wakes_waiters: false,
-            allows_version_8: false,
             expired_until_ms: setting.now_ms,
             events: EventDetails::default(),
         }
@@ -107,8 +104,7 @@ impl<'a> Entry<'a> {
                 .map(|bytes| Record::string(bytes.clone(), state.metadata().cloned(), expires_ms)),
         };
         let (environment, counter) = (state.environment().cloned(), state.counter().cloned());
-        let allows_version_8 = environment.as_ref().is_some_and(|it| it.pages.supports_version_8());
-        Ok(Entry { environment, counter, allows_version_8, ..Entry::loaded(name, newest, siblings, setting) })
+        Ok(Entry { environment, counter, ..Entry::loaded(name, newest, siblings, setting) })
     }
 
     /// For a transactional bucket.

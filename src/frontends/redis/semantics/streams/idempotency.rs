@@ -35,7 +35,6 @@ impl Message {
     /// The ID of `IDMPAUTO` does not depend on the order of the fields.
     pub fn prepare(mut self, words: &[Bytes], entry: &Entry) -> CommandResult<Message> {
         entry.collection(Stream)?;
-        entry.require_version_8()?;
         if entry.check_stream_name(&self.producer).and(entry.check_stream_name(&self.id)).is_err() {
             return Err(CommandError::other("the producer or message ID exceeds limits.key_bytes_max"));
         }
@@ -81,7 +80,6 @@ pub fn xidmprecord(arguments: &mut Arguments, entry: &mut Entry) -> CommandResul
 /// A change of a setting forgets all messages.
 pub fn xcfgset(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     entry.collection(Stream)?.ok_or(CommandError::other("no such key"))?;
-    entry.require_version_8()?;
     let mut duration_s = None;
     let mut messages_max = None;
     while let Some(option) = arguments.keyword() {

@@ -28,7 +28,6 @@ use crate::actors::coordinator::router::Router;
 use crate::actors::coordinator::table::{Alarm, Operation, OperationKind};
 use crate::actors::coordinator::write_back::WriteBackOp;
 use crate::clients::admission::extra_time;
-use crate::redis::Feature;
 use crate::runtime::env::{Moment, now};
 
 /// The retry pause grows by this per attempt and per position in the preference list, so rivals do not retry in step.
@@ -211,9 +210,6 @@ impl Sequencer {
             let environment = redis.environment(ops.cluster.config(), now_ms ^ (ops.table.next_id() << 32));
             state = state.with_environment(Environment { writer: round.writer(&ops.cluster, &base), ..environment });
             state.set_counter(base.counter());
-            if redis.gate.allows(Feature::Version6) {
-                state.enable_ttl_register();
-            }
         }
         return_late_requests(ops, &round);
         round.drop_ended(&ops.table);
