@@ -41,7 +41,7 @@ require_commit() {
 for pair in KV_NEWER_REDIS=newer-redis/bin/redis-server KV_REDIS_8=redis-8/bin/redis-server \
     KV_OLDER_REDIS=older-redis/bin/redis-server KV_VALKEY=valkey/bin/valkey-server KV_MINIO=minio/bin/minio \
     KV_KUBERNETES=kubernetes/bin \
-    KV_RELEASED_BIN=released-bin/984444c KV_OLDER_BIN=released-bin/88a9931 KV_OLDEST_BIN=released-bin/3d486cb; do
+    KV_RELEASED_BIN=released-bin/984444c KV_OLDER_BIN=released-bin/88a9931; do
     [[ -v ${pair%=*} || ! -e $target/${pair#*=} ]] || export "${pair%=*}=$target/${pair#*=}"
 done
 unset KV_TEST_SECONDS

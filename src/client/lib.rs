@@ -98,14 +98,9 @@ impl Client {
 
     /// Sends a request to `node`, or an idempotent one to any reachable node.
     pub async fn request(&self, node: Option<NodeId>, request: ClientRequest) -> Result<ClientResponse, ClientError> {
-        let request = Arc::new(request);
-        let (response, link) = dispatch::ask(&self.topology, node, LinkRequest::Extension(request.clone())).await?;
+        let (response, link) = dispatch::ask(&self.topology, node, LinkRequest::Extension(Arc::new(request))).await?;
         match response {
             LinkResponse::Extension(result) => Ok(*result?),
-            LinkResponse::Report(result) => match *result? {
-                Inspection::Backup(answer) => Ok(ClientResponse::from_released(&request, answer)),
-                _ => Err(unexpected_response(&link)),
-            },
             _ => Err(unexpected_response(&link)),
         }
     }

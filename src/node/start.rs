@@ -136,7 +136,7 @@ impl Node {
             }
         };
         let archivist = backup::start(&context);
-        let (gateway, inspector) = admin::start(&context, &connection, archivist.clone(), guard.clone());
+        let (gateway, inspector) = admin::start(&context, &connection, guard.clone());
         let lister = clients::start_lister(&context);
 
         let (mut pools, mut coordinators, mut peer_calls) = (vec![], vec![], vec![]);

@@ -8,17 +8,9 @@ use kv_core::access::{Digest, Grants, UserChange, Users};
 use kv_core::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Why a change that [sets a password](sets_password) is refused. An older node would refuse the user's logins.
-pub const PASSWORDS_NEED_UPGRADE: &str =
-    "the user was not changed: passwords need release 0.1.5 on every member; start, upgrade or remove the others first";
-
 /// Whether this is the slow hash of a password, which names its algorithm in the PHC string format.
 pub fn is_password_hash(digest: &Digest) -> bool {
     digest.0.starts_with('$')
-}
-
-pub fn sets_password(change: &UserChange) -> bool {
-    matches!(change, UserChange::Add(Some(digest)) | UserChange::Rotate(digest) if is_password_hash(digest))
 }
 
 /// A user's generated secret or password. `Debug` hides it.

@@ -1,6 +1,4 @@
-//! The client requests that the released [messages](crate::message) lack. These enums may gain variants.
-//!
-//! From version 7 they travel in an [envelope](crate::envelope). [`crate::compat`] has their earlier encodings.
+//! The requests of tools, which travel in [`ToNode::Extension`](crate::message::ToNode::Extension).
 
 use bytes::Bytes;
 use kv_core::id::NodeId;
@@ -30,7 +28,7 @@ pub enum ClientRequest {
     Backup(BackupCommand),
     /// Answered by `Restored`. Safe to retry.
     Restore(RestorePage),
-    /// Answered by `Impaired`, for the node and the peers that it reaches. This and the following are from version 7.
+    /// Answered by `Impaired`, for the node and the peers that it reaches.
     Impaired,
     /// Answered by `ShardRoutes`, from what the node knows already.
     ShardRoutes,
@@ -38,7 +36,7 @@ pub enum ClientRequest {
     Shards,
     /// Answered by `ShardMoves`, for the staged actions.
     ShardPlan,
-    /// Answered by `Problems`. This and the following are from version 8.
+    /// Answered by `Problems`.
     Problems,
     /// Answered by `Losses`, which include those that the staged actions would cause.
     Losses,
@@ -54,9 +52,9 @@ pub enum ClientRequest {
     Indexes(Bytes),
     /// Answered by `IndexChanged`.
     ChangeIndex(Bytes, Box<IndexChange>),
-    /// Answered by `History`. Safe to retry. Since version 9.
+    /// Answered by `History`. Safe to retry.
     History(Box<HistoryRequest>),
-    /// Answered by `ReshardPlan`. This and the following are from version 9.
+    /// Answered by `ReshardPlan`.
     Reshard(ReshardRequest),
     /// Answered by `Reshardings`.
     Reshardings,
@@ -87,12 +85,12 @@ pub enum BackupCommand {
     Keep { snapshot: u64 },
     /// Frees the snapshot.
     Release { snapshot: u64 },
-    /// Takes a snapshot of the shard that has exactly these slots. Since version 7.
+    /// Takes a snapshot of the shard that has exactly these slots.
     TakeShard { bucket: Bytes, slots: SlotRange },
     /// Takes a snapshot of the readable keys of a replica that cannot be repaired, or whose shard is recovering.
-    /// `is_forced` accepts any replica. Since version 8.
+    /// `is_forced` accepts any replica.
     TakeDamagedShard { bucket: Bytes, slots: SlotRange, is_forced: bool },
-    /// Makes a shard's later pages small, so that each delays the node's other requests less. Since version 9.
+    /// Makes a shard's later pages small, so that each delays the node's other requests less.
     ShrinkPages { snapshot: u64 },
 }
 

@@ -1,4 +1,4 @@
-//! Native requests for keys that may hold a [collection](kv_core::collection). They need protocol version 4.
+//! Native requests for keys that may hold a [collection](kv_core::collection).
 //!
 //! They are programs, so that they need no new message types. The node that receives a read serves it like a `Get`,
 //! with the read permission alone, and answers with `Answer::Read`. In that answer, and in listings, a collection has
@@ -12,13 +12,6 @@ use kv_core::msgpack;
 use kv_core::request::{Change, Condition, Edit, Failure, Operation};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-
-use crate::compat::ReplyError;
-
-/// The first version whose clients receive streams and the TTLs of hash fields.
-pub const VERSION_OF_STREAMS: u16 = 5;
-
-pub const NOT_UPGRADED: &str = "hashes, sets, sorted sets and lists need every node to be upgraded";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadMode {
@@ -128,9 +121,6 @@ pub fn last_number(replies: &[u8]) -> Option<Result<i64, Failure>> {
         Reply::Integer(number) => Ok(*number),
         Reply::Status(_) => Ok(1),
         Reply::Null => Ok(0),
-        Reply::Error(error) if ReplyError::of(error) == Some(ReplyError::UnknownCommand) => {
-            Err(Failure::Invalid(NOT_UPGRADED.into()))
-        }
         Reply::Error(error) => {
             let rest = if is_partial { "; the request's other changes were applied" } else { "" };
             Err(Failure::Invalid(format!("{}{rest}", error.strip_prefix("ERR ").unwrap_or(error))))

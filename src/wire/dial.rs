@@ -9,11 +9,11 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use super::frame::{self, FrameReader, GREETING};
-use super::handshake::{Hello, Refusal, Role, Welcome};
+use super::handshake::{Hello, Refusal, Role, Welcome, check_node_version};
 use super::net::{Destination, Stream};
 use super::proof::{PROOF_REQUIRED, Proof};
+use super::stranger;
 use super::tls::Transport;
-use super::{release, stranger};
 use crate::boxed;
 
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +40,7 @@ impl From<DialError> for io::Error {
 /// Connects to `host:port` and performs the handshake. Never returns [`Welcome::Refused`], and reads nothing past the
 /// welcome. `limit` applies separately to TCP, TLS and the handshake, because each takes a round trip.
 ///
-/// A connection between nodes fails if the callee's release is [too old](release::PeerTooOld).
+/// A connection between nodes fails if the callee's release is [too old](super::handshake::NodeTooOld).
 #[boxed]
 pub async fn dial(
     address: &str,
@@ -70,7 +70,7 @@ async fn handshake(stream: Stream, hello: &Hello, proof: Option<&Proof>) -> Resu
         Some(welcome @ (Welcome::Accepted { version, .. } | Welcome::Keeper { version, .. })) => {
             // The hello offers every version. An old node would log each refusal of its own, without a remedy.
             if matches!(hello.role, Role::Peer { .. } | Role::Keeper(_)) {
-                release::check_peer(version).map_err(|error| io::Error::new(io::ErrorKind::Unsupported, error))?;
+                check_node_version(version).map_err(|error| io::Error::new(io::ErrorKind::Unsupported, error))?;
             }
             Ok((welcome, reader.into_inner()?))
         }

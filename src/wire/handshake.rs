@@ -5,35 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use super::access::Login;
 
-/// The oldest and newest protocol versions supported for clients. Nodes need [`PEER_VERSION_MIN`].
-/// `docs/reference/protocol.md` lists what each adds.
+/// The oldest and newest protocol versions that a client may offer. A node serves all of them alike.
 pub const VERSIONS: (u16, u16) = (1, VERSION_10);
 
-/// The first version that has [`super::access`] and [`Refusal::Unproven`].
-pub const VERSION_OF_USERS: u16 = 3;
-
-/// The first version whose nodes can store collections.
-pub const VERSION_OF_COLLECTIONS: u16 = 4;
-
-/// The first version whose clients accept more `Pong`s than they asked for.
-pub const VERSION_OF_KEEPALIVES: u16 = 5;
-
-/// The first version whose nodes can store streams and field TTLs.
-pub const VERSION_OF_STREAMS: u16 = 5;
-
-/// The version of release 0.1.4.
-pub const VERSION_6: u16 = 6;
-
-/// The version of release 0.1.5.
-pub const VERSION_7: u16 = 7;
-
-/// The version of release 0.1.6.
-pub const VERSION_8: u16 = 8;
-
-/// The version of release 0.1.7.
-pub const VERSION_9: u16 = 9;
-
-/// The oldest version on a connection between nodes: that of the previous release.
+/// The oldest version of a node that other nodes and this release's clients accept: that of the previous release.
 pub const PEER_VERSION_MIN: u16 = 9;
 
 /// The version of release 0.1.8.
@@ -72,7 +47,7 @@ pub enum Role {
     },
     /// Another node's Raft link. It is separate so that bulk data never delays a Raft heartbeat.
     Keeper(Keeper),
-    /// Like `Client`, with a user name and secret. Nodes before [`VERSION_OF_USERS`] answer [`Refusal::NotKv`].
+    /// Like `Client`, with a user name and secret.
     User { name: String, login: Login },
 }
 
@@ -154,6 +129,19 @@ pub enum Refusal {
     /// The caller did not authenticate as a user or node.
     #[error("{reason}")]
     Unproven { reason: String },
+}
+
+/// The other end is a node of a release before the previous one. Both ends log this text.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "a node of a release before 0.1.7 cannot work with release {}: upgrade every older node to release 0.1.7 first",
+    env!("CARGO_PKG_VERSION")
+)]
+pub struct NodeTooOld;
+
+/// Checks the version that a handshake with a node has agreed on.
+pub fn check_node_version(version: u16) -> Result<(), NodeTooOld> {
+    if version < PEER_VERSION_MIN { Err(NodeTooOld) } else { Ok(()) }
 }
 
 impl Hello {

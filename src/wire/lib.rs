@@ -39,7 +39,6 @@ pub mod progress;
 pub mod proof;
 pub mod publication;
 pub mod relay;
-pub mod release;
 pub mod report;
 pub mod resharding;
 pub mod resolver;

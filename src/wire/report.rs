@@ -10,7 +10,7 @@ mod tombstones;
 mod transfers;
 
 pub use anti_entropy::{AntiEntropyReport, ExchangeReport, RepairReport, UnsyncedReport};
-pub use backup::{BackupAnswer, BackupRequest, SnapshotReport, SnapshotRoots};
+pub use backup::{BackupAnswer, SnapshotReport, SnapshotRoots};
 use bytes::Bytes;
 pub use cluster::{
     ClusterReport, Finding, Gap, LeaseReport, Liveness, MemberReport, SessionState, StoreFate, UnderReplicated,
@@ -50,8 +50,6 @@ pub enum Inspect {
     Tombstones(#[serde(with = "kv_core::blob::name")] Option<Bytes>),
     /// This node's anti-entropy progress.
     AntiEntropy,
-    /// Takes, reads or releases a backup snapshot.
-    Backup(BackupRequest),
     /// Starts anti-entropy at once. Unlike the reports, this changes data; repeating it restarts the repair.
     Repair {
         /// Restricts the repair to one bucket.
@@ -79,7 +77,6 @@ pub enum Inspection {
     Hints(Box<HintsReport>),
     Tombstones(Box<TombstonesReport>),
     AntiEntropy(Box<AntiEntropyReport>),
-    Backup(BackupAnswer),
     /// A repair has started, and will compare this many (partition, primary) pairs.
     Repairing {
         pairs: u64,

@@ -7,7 +7,6 @@ use kv::client::{AnyValue, Client, Contents};
 use kv_test_support::inspection::versions;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::{Release, run};
-use kv_test_support::skip::skip_part;
 use kv_test_support::wait::until_true;
 use serde_json::json;
 
@@ -85,15 +84,6 @@ async fn every_interface_shows_replaces_or_refuses_a_collection() {
         Ok::<_, kv::client::ClientError>(())
     };
     assert!(listed.await.unwrap_err().is_wrong_type());
-    match Release::V0_1_1.find("kv-cli") {
-        Some(cli) => {
-            for arguments in [&["get", "h"][..], &["get", "large"], &["export"]] {
-                let (code, stdout, stderr) = run(&mut nodes.command(&cli, arguments));
-                assert!(code == 2 && stdout.is_empty() && stderr.contains("WRONGTYPE"), "{stdout}{stderr}");
-            }
-        }
-        None => skip_part("KV_OLDEST_BIN is not set"),
-    }
 
     assert!(client.put("large", "beside").sibling().await.unwrap_err().is_wrong_type());
     nodes.prints(&["set", "large", "one"]);
@@ -182,10 +172,6 @@ async fn backups_and_exports_preserve_collections() {
     let (code, _, stderr) = run(&mut target.cli(&["import", &file("invalid.jsonl")]));
     assert!(code == 2 && invalid.iter().all(|(_, reason)| stderr.contains(reason)), "{stderr}");
     assert_eq!(redis.ask("LLEN list").await, "3");
-
-    let Some(cli) = Release::V0_1_1.find("kv-cli") else { return skip_part("KV_OLDEST_BIN is not set") };
-    let (code, stdout, stderr) = run(&mut source.command(&cli, &["export", "--backup", "backup"]));
-    assert!(code == 2 && stdout.is_empty() && stderr.contains("format 2"), "{stdout}{stderr}");
 }
 
 #[tokio::test]

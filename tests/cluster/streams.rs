@@ -6,7 +6,6 @@ use kv::client::{AnyContents, AnyValue, Client, Contents, StreamContents, TypedV
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::nodes::Nodes;
 use kv_test_support::programs::{Release, run};
-use kv_test_support::skip::skip_part;
 use kv_test_support::wait::{until_ok, until_true};
 use serde_json::{Value, json};
 
@@ -68,11 +67,6 @@ async fn observe(nodes: &Nodes) -> Vec<String> {
     ask(nodes, &commands).await.iter().map(without_active_times).collect()
 }
 
-fn older_cli(nodes: &Nodes, command: &str) -> Option<(i32, String, String)> {
-    let program = Release::V0_1_2.find("kv-cli")?;
-    Some(run(&mut nodes.command(&program, &Vec::from_iter(command.split(' ')))))
-}
-
 async fn check_reads(nodes: &Nodes) {
     let client = nodes.cluster.patient_client().await;
     for line in cli(nodes, "export").lines() {
@@ -92,17 +86,6 @@ async fn check_reads(nodes: &Nodes) {
     assert_eq!(Vec::from_iter(client.map("some").entries().await.unwrap().into_keys()), ["f1", "f3", "f4"]);
     let all = client.get("paged-all").any_type().await.unwrap().values;
     assert!(matches!(all[..], [AnyValue::Collection { contents: Some(Contents::Hash(_)), expires_ms: None, .. }]));
-
-    for command in ["read stream", "read paged-stream", "export --prefix empty"] {
-        let Some((code, stdout, stderr)) = older_cli(nodes, command) else {
-            return skip_part("KV_OLDER_BIN is not set");
-        };
-        assert!(code == 2 && stdout.is_empty() && stderr.contains("is a Redis stream"), "{stdout}{stderr}");
-    }
-    for command in ["read paged-some", "export --prefix some"] {
-        let (code, stdout, stderr) = older_cli(nodes, command).unwrap();
-        assert!(code == 0 && stdout.contains("\"f1\"") && !stdout.contains("\"f2\""), "{stdout}{stderr}");
-    }
 }
 
 #[tokio::test]
@@ -125,13 +108,6 @@ async fn streams_and_field_ttls_survive_every_copy() {
         assert_eq!(observe(target).await, expected);
     }
     check_hand_written_entries(&third).await;
-
-    let Some((code, _, stderr)) = older_cli(&ordinary, "restore backup") else { return };
-    assert!(code == 2 && stderr.contains("format 3"), "{stderr}");
-    assert_eq!(older_cli(&ordinary, "backup old").unwrap().0, 0);
-    assert_eq!(cli(&ordinary, "export --backup old"), cli(&ordinary, "export"));
-    assert_eq!(older_cli(&ordinary, "restore old").unwrap().0, 0);
-    assert_eq!(older_cli(&ordinary, "export --backup old --prefix some").unwrap().0, 2);
 }
 
 async fn check_hand_written_entries(nodes: &Nodes) {

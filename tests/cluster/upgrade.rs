@@ -1,22 +1,19 @@
-//! Nodes of releases before the previous one are refused, and their clients are served.
+//! Nodes of releases before the previous one are refused, and a client may offer any protocol version.
 
-use std::process::Command;
-
+use kv::client::Client;
 use kv_core::id::{ClusterId, NodeId, Start, StoreId};
-use kv_test_support::inspection::status;
 use kv_test_support::native::{framed, greet, hello};
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::programs::{Release, run};
-use kv_test_support::wait::{SOON, until, until_true};
+use kv_test_support::programs::Release;
+use kv_test_support::wait::{SOON, until_true};
 use kv_wire::dial::dial;
 use kv_wire::frame::{FrameReader, GREETING};
 use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
-use kv_wire::report::Inspect;
 use kv_wire::tls::Transport;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
-const REMEDY: &str = "upgrade every older node to release 0.1.7, commit 984444c, first";
+const REMEDY: &str = "upgrade every older node to release 0.1.7 first";
 const START: Start = Start { store: StoreId(7), number: 1, nonce: 1 };
 
 fn keeper(cluster: Option<ClusterId>, node: Option<NodeId>) -> Keeper {
@@ -44,14 +41,10 @@ async fn an_old_caller_is_refused_as_a_node_and_served_as_a_client() {
     let call = async |newest, role| greet(cluster.address(1), &Hello { newest, ..Hello::new(None, role) }).await.0;
     for newest in 1..=8 {
         for role in node_roles() {
-            match (newest, call(newest, role).await) {
-                // Versions 1 and 2 cannot decode `Unproven`.
-                (1 | 2, Welcome::Refused(Refusal::Starting { reason }))
-                | (3..=8, Welcome::Refused(Refusal::Unproven { reason })) => {
-                    assert!(reason.contains(REMEDY), "{reason}")
-                }
-                other => panic!("{other:?}"),
-            }
+            let welcome = call(newest, role).await;
+            let is_explained =
+                matches!(&welcome, Welcome::Refused(Refusal::Unproven { reason }) if reason.contains(REMEDY));
+            assert!(is_explained, "{welcome:?}");
         }
         let welcome = call(newest, hello().role).await;
         assert!(matches!(welcome, Welcome::Accepted { version, .. } if version == newest), "{welcome:?}");
@@ -80,7 +73,7 @@ async fn old_node(listener: TcpListener) {
 }
 
 #[tokio::test]
-async fn an_old_callee_is_refused_by_a_node_and_accepted_by_a_client() {
+async fn an_old_callee_is_refused_by_nodes_and_clients() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(old_node(listener));
@@ -89,7 +82,8 @@ async fn an_old_callee_is_refused_by_a_node_and_accepted_by_a_client() {
         let error = dial(&address, &Hello::new(None, role), SOON, &transport).await.unwrap_err();
         assert!(error.to_string().contains(REMEDY), "{error}");
     }
-    dial(&address, &hello(), SOON, &transport).await.unwrap();
+    let error = Client::connect([&address]).await.err().expect("the client refuses the node");
+    assert!(error.to_string().contains(REMEDY), "{error}");
 
     let mut cluster = Cluster::prepare(Setup { nodes: 1, ..Setup::default() });
     let id = cluster.add(1);
@@ -101,7 +95,6 @@ async fn an_old_callee_is_refused_by_a_node_and_accepted_by_a_client() {
 #[tokio::test]
 async fn an_upgrade_that_skips_a_release_is_explained_by_both_nodes() {
     let Some(server) = Release::V0_1_2.require("kv-server") else { return };
-    let Some(cli) = Release::V0_1_2.require("kv-cli") else { return };
     let mut cluster = Cluster::prepare(Setup { nodes: 2, has_ordinary_databases: false, ..Setup::default() });
     cluster.run_program(1, &server);
     cluster.run_program(2, &server);
@@ -113,15 +106,9 @@ async fn an_upgrade_that_skips_a_release_is_explained_by_both_nodes() {
     until_logged(&cluster, 1, "refused node 2").await;
     until_logged(&cluster, 1, "no connection to peer").await;
     until_logged(&cluster, 2, "no connection to peer").await;
-    let client = cluster.patient_client().await;
-    until("node 1 is ready", async || client.inspect(NodeId(1), Inspect::Status).await.ok()).await;
-    for (id, version) in [(1, env!("CARGO_PKG_VERSION")), (2, "0.1.2")] {
-        let status = status(&client, id).await;
-        assert_eq!((status.version.as_str(), status.peers[0].up), (version, false));
-    }
 
     cluster.stop(2).await;
     cluster.run_all().await;
-    let (code, stdout, stderr) = run(Command::new(cli).args(["read", "key", "--servers", cluster.address(1)]));
-    assert_eq!((code, stdout.as_str()), (0, "value\n"), "{stderr}");
+    let read = cluster.patient_client().await.get("key").await.unwrap();
+    assert_eq!(read.values[0].bytes, "value");
 }

@@ -2,12 +2,10 @@
 //! sides of a partition.
 
 use std::collections::BTreeSet;
-use std::process::Command;
 
 use bytes::Bytes;
 use kv_test_support::cli::Cli;
 use kv_test_support::nodes::Nodes;
-use kv_test_support::programs::Release;
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::until;
 use serde_json::json;
@@ -236,20 +234,4 @@ async fn riak_data_types_are_the_same_keys() {
     // The context has not seen the second add of "a".
     let removal = json!({ "remove_all": ["a", "b"], "context": read["context"] });
     assert_eq!(post(&set, removal).await.json()["value"], json!(["a"]));
-}
-
-#[tokio::test]
-async fn a_client_of_release_0_1_1_works_but_takes_no_backup() {
-    let Some(older) = Release::V0_1_1.require("kv-cli") else { return };
-    let nodes = Nodes::start(1).await;
-    nodes.enable_merging("default").await;
-    nodes.connect(1).await.expect("INCRBY visits 7", "7").await;
-    let run = |arguments: &[&str]| {
-        let mut cli = Command::new(&older);
-        let output = cli.args(arguments).args(["--servers", &nodes.cluster.addresses[&1]]).output().unwrap();
-        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
-    };
-    assert_eq!(run(&["read", "visits"]), "7\n");
-    assert!(run(&["bucket", "get", "default"]).contains("resp_siblings"));
-    assert!(run(&["backup", nodes.cluster.path("backup").to_str().unwrap()]).contains("upgrade kv-cli"));
 }

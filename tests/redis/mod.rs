@@ -31,7 +31,6 @@
 //! | `KV_BIN` | directory of the `kv-server` to test instead of this build's |
 //! | `KV_RELEASED_BIN` | directory of the previous release's programs; enables the mixed-cluster test |
 //! | `KV_OLDER_BIN` | directory of the programs of release 0.1.2; enables the test of an upgrade from it |
-//! | `KV_OLDEST_BIN` | directory of the programs of release 0.1.1; enables the test of its client |
 //! | `KV_HISTORIES` | short histories per linearizability workload |
 //! | `KV_COMMANDS` | commands per differential test |
 //! | `KV_ELEMENTS` | elements per collection in [`large`] and [`slow_links`] |

@@ -29,7 +29,6 @@ pub struct Release(&'static str);
 impl Release {
     pub const PREVIOUS: Release = Release("KV_RELEASED_BIN");
     pub const V0_1_2: Release = Release("KV_OLDER_BIN");
-    pub const V0_1_1: Release = Release("KV_OLDEST_BIN");
 
     pub fn find(self, name: &str) -> Option<PathBuf> {
         Some(PathBuf::from(env::var_os(self.variable())?).join(name))

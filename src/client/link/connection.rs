@@ -10,24 +10,19 @@ use bytes::{Bytes, BytesMut};
 use kv_core::access::Denied;
 use kv_core::access::acl::DEFAULT_USER;
 use kv_core::backoff::Backoff;
-use kv_core::collection::value_of;
 use kv_core::id::{NodeId, StoreId};
-use kv_core::request::Operation;
-use kv_core::version::Object;
-use kv_wire::access::{AccessRequest, Login, PASSWORDS_NEED_UPGRADE, sets_password};
+use kv_wire::access::Login;
 use kv_wire::envelope::{Envelope, RequestEnvelope, ResponseEnvelope};
 use kv_wire::frame::{self, FrameError, FrameLimits, FrameReader, GREETING};
 use kv_wire::handshake::{
-    Hello, Refusal, Role, VERSION_7, VERSION_10, VERSION_OF_COLLECTIONS, VERSION_OF_USERS, Welcome,
+    Hello, Refusal, Role, VERSION_10, Welcome, check_node_version
 };
 use kv_wire::message::{ToClient, ToNode};
 use kv_wire::net::{Destination, Stream};
 use kv_wire::progress::ProgressWriter;
 use kv_wire::relay::{RelayAnswer, RelayHello};
-use kv_wire::release::correct_version;
-use kv_wire::report::{Inspect, Inspection};
 use kv_wire::tls::Transport;
-use kv_wire::{collection, stranger};
+use kv_wire::stranger;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
@@ -36,7 +31,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::health::Health;
 use super::in_flight::InFlight;
-use super::{LinkRequest, LinkResponse, Queued, Relay};
+use super::{LinkResponse, Queued, Relay};
 use crate::compat;
 
 /// A batch is sent at this size, which bounds how long a small request waits behind large ones.
@@ -52,9 +47,6 @@ const CHECKS_PER_TIMEOUT: u32 = 5;
 const IDLE_PING: Duration = Duration::from_secs(5);
 /// Added to the connect timeout once a secret is sent, because the node may have to compute the hash of a password.
 const VERIFICATION_TIME: Duration = Duration::from_secs(4);
-const NO_USERS: &str = "the node runs a release without authentication; upgrade it";
-const UNKNOWN_REQUEST: &str = "the node runs a release without this request; upgrade it";
-const NO_RELAY: &str = "the node runs a release that cannot relay connections; upgrade it";
 
 /// Settings of a link's connections.
 #[derive(Clone)]
@@ -248,11 +240,10 @@ async fn handshake(stream: Stream, target: Option<NodeId>, options: &ConnectOpti
     // With TLS 1.3, the node's rejection of the client certificate arrives with the first read.
     match reader.read_one().await.map_err(|error| stranger::explain(classify(error), reader.unread()))? {
         None => Err(io::Error::other("the node closed the connection during the handshake")),
-        Some(Welcome::Refused(Refusal::NotKv)) if target.is_some() => Err(io::Error::other(NO_RELAY)),
-        Some(Welcome::Refused(Refusal::NotKv)) if options.login.is_some() => Err(io::Error::other(NO_USERS)),
         Some(Welcome::Refused(refusal)) => Err(io::Error::other(refusal)),
         Some(Welcome::Keeper { .. }) => Err(io::Error::other("the node replied with a node-to-node handshake")),
         Some(Welcome::Accepted { frame_bytes_max, in_flight_max, version, node, store, .. }) => {
+            check_node_version(version).map_err(io::Error::other)?;
             let limits = FrameLimits::default();
             reader.set_limits(FrameLimits { frame_bytes_max: frame_bytes_max.max(limits.frame_bytes_max), ..limits });
             flight.open(in_flight_max);
@@ -286,19 +277,19 @@ impl Connection {
         health: &Health,
         dead_after: Duration,
     ) -> Option<String> {
-        let Connection { reader, writer, flight, frame_bytes_max, version, .. } = self;
+        let Connection { reader, writer, flight, frame_bytes_max, .. } = self;
         let reason = tokio::select! {
             biased;
-            end = read(reader, version, &flight, health) => Some(end),
+            end = read(reader, &flight, health) => Some(end),
             silence = watch(&flight, dead_after) => Some(silence),
-            end = write(writer, frame_bytes_max, version, first, queue, &flight) => end,
+            end = write(writer, frame_bytes_max, first, queue, &flight) => end,
         };
         flight.lose_all(reason.as_deref().unwrap_or("the client closed"));
         reason
     }
 }
 
-async fn read(mut reader: FrameReader<ActivityReader>, version: u16, flight: &InFlight, health: &Health) -> String {
+async fn read(mut reader: FrameReader<ActivityReader>, flight: &InFlight, health: &Health) -> String {
     let mut frames: Vec<Bytes> = Vec::new();
     loop {
         match reader.read(&mut frames).await {
@@ -323,12 +314,7 @@ async fn read(mut reader: FrameReader<ActivityReader>, version: u16, flight: &In
                     ToClient::Answer { id, epoch, result } => {
                         flight.complete(id, LinkResponse::Answer { epoch, result })
                     }
-                    ToClient::Shown { id, mut result } => {
-                        if let Ok(Inspection::Status(status)) = result.as_deref_mut() {
-                            correct_version(&mut status.version, version);
-                        }
-                        flight.complete(id, LinkResponse::Report(result))
-                    }
+                    ToClient::Shown { id, result } => flight.complete(id, LinkResponse::Report(result)),
                     ToClient::Tree { id, result } => flight.complete(id, LinkResponse::Tree(result)),
                     ToClient::Listed { id, epoch, result } => {
                         flight.complete(id, LinkResponse::Listed { epoch, result })
@@ -360,7 +346,6 @@ async fn watch(flight: &InFlight, dead_after: Duration) -> String {
 async fn write(
     writer: WriteHalf<Stream>,
     frame_bytes_max: u32,
-    version: u16,
     first: Option<Queued>,
     queue: &mut mpsc::Receiver<Queued>,
     flight: &InFlight,
@@ -382,36 +367,8 @@ async fn write(
         let mut batch: Vec<RequestEnvelope> = flight.take_ping().into_iter().collect();
         let mut bytes = 0;
         while bytes < BATCH_BYTES && flight.has_room() {
-            let Some(mut call) = next.take().or_else(|| queue.try_recv().ok()) else { break };
-            // An older node would close the connection and fail everything in flight.
-            if version < VERSION_OF_USERS && matches!(call.ask, LinkRequest::Access(_)) {
-                call.refuse(NO_USERS);
-                continue;
-            }
-            if version < VERSION_OF_COLLECTIONS
-                && matches!(&call.ask, LinkRequest::Call { request, .. } if has_collection(&request.operation))
-            {
-                call.refuse(collection::NOT_UPGRADED);
-                continue;
-            }
-            // An older node would store a hash that it cannot verify.
-            if version < VERSION_7
-                && let LinkRequest::Access(AccessRequest::Change { change, .. }) = &call.ask
-                && sets_password(change)
-            {
-                call.refuse(PASSWORDS_NEED_UPGRADE);
-                continue;
-            }
+            let Some(call) = next.take().or_else(|| queue.try_recv().ok()) else { break };
             bytes += call.ask.weight();
-            if version < VERSION_7
-                && let LinkRequest::Extension(request) = &call.ask
-            {
-                let Some(released) = request.to_released() else {
-                    call.refuse(UNKNOWN_REQUEST);
-                    continue;
-                };
-                call.ask = LinkRequest::Inspect(Inspect::Backup(released));
-            }
             batch.extend(flight.admit(call));
         }
         if bytes >= LONG_BATCH_BYTES && !batch.is_empty() && !std::mem::replace(&mut has_keepalive, true) {
@@ -455,17 +412,6 @@ impl AsyncRead for ActivityReader {
             self.flight.heard();
         }
         polled
-    }
-}
-
-/// Whether only an upgraded node may get the operation. An older one would replicate a restored collection as a string.
-fn has_collection(operation: &Operation) -> bool {
-    match operation {
-        Operation::Merge { object, .. } => {
-            Object::decode(object).is_ok_and(|object| object.siblings.iter().any(|sibling| value_of(sibling).is_some()))
-        }
-        // The client's only programs are those for collections.
-        _ => operation.is_program(),
     }
 }
 

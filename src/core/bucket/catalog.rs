@@ -235,10 +235,6 @@ impl Buckets {
     pub fn any_has_importer(&self) -> bool {
         self.has_importer
     }
-
-    pub fn any_merges(&self) -> bool {
-        self.configured.values().any(|bucket| bucket.collections == CollectionMode::Merge)
-    }
 }
 
 /// A bucket type can make its buckets merge, and give them local quorums.

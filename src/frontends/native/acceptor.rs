@@ -22,11 +22,10 @@ use kv_node::stats::Counter;
 use kv_wire::access::{Login, Secret};
 use kv_wire::dial::send;
 use kv_wire::frame::{FrameReader, GREETING};
-use kv_wire::handshake::{Hello, Keeper, Refusal, Role, VERSION_OF_USERS, Welcome};
+use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome, check_node_version};
 use kv_wire::net::{self, Detached, Listener, Stream};
 use kv_wire::proof::{PROOF_REQUIRED, Proof, WRONG_PROOF};
 use kv_wire::relay::RelayHello;
-use kv_wire::release;
 use kv_wire::stranger::Protocol;
 use kv_wire::workload::Api;
 use tokio::io::AsyncWriteExt;
@@ -68,8 +67,7 @@ struct Admitted {
 }
 
 enum Kind {
-    /// With the protocol version.
-    Client(NodeHandle, u16),
+    Client(NodeHandle),
     /// A client that wants to reach another node through this one.
     Relay(NodeHandle, NodeId),
     Peer {
@@ -91,7 +89,7 @@ impl Admitted {
     /// Applies the node that the client asked for, if any.
     fn bound_for(self, target: Option<NodeId>) -> Admitted {
         let kind = match (self.kind, target) {
-            (Kind::Client(node, _), Some(target)) if target != node.config.node.id => Kind::Relay(node, target),
+            (Kind::Client(node), Some(target)) if target != node.config.node.id => Kind::Relay(node, target),
             (kind, _) => kind,
         };
         Admitted { kind, ..self }
@@ -156,8 +154,10 @@ impl Handshake {
             Ok(None) => return Ok(None),
             Ok(Some((hello, target))) => match self.admit(&hello, &mut reader).await {
                 Ok((welcome, admitted)) => (welcome, Ok(Some(admitted.bound_for(target)))),
-                Err(Rejection::Denied(denied)) => (refusal_with(denial_reason(&denied), &hello), Ok(None)),
-                Err(Rejection::Logged(reason)) => (refusal_with(reason, &hello), Ok(None)),
+                Err(Rejection::Denied(denied)) => {
+                    (Welcome::Refused(Refusal::Unproven { reason: denial_reason(&denied) }), Ok(None))
+                }
+                Err(Rejection::Logged(reason)) => (Welcome::Refused(Refusal::Unproven { reason }), Ok(None)),
                 Err(Rejection::Refused(refusal)) => (Welcome::Refused(refusal.clone()), Err(io::Error::other(refusal))),
             },
             Err(error) => match Protocol::of(reader.unread()) {
@@ -201,7 +201,7 @@ impl Handshake {
         let version = hello.agree(name)?;
         let admit_node = |node: &str| -> Result<Caller, Rejection> {
             let caller = anonymous.as_node(name, node)?;
-            release::check_peer(version).map_err(|error| self.too_old(node, error.to_string()))?;
+            check_node_version(version).map_err(|error| self.too_old(node, error.to_string()))?;
             Ok(caller)
         };
         let (welcome, kind, caller) = match &hello.role {
@@ -323,7 +323,7 @@ impl Handshake {
         let caller = node.log_in(anonymous, program, login)?;
         let permit = self.frontend.admit(Api::Native, self.from);
         let permit = permit.ok_or(Refusal::TooManyConnections { limit: config.limits.connections_max })?;
-        Ok((accepted(version, &node), Admitted { kind: Kind::Client(node, version), caller, permit: Some(permit) }))
+        Ok((accepted(version, &node), Admitted { kind: Kind::Client(node), caller, permit: Some(permit) }))
     }
 
     fn hand_off(self, admitted: Admitted, stream: Stream) -> io::Result<()> {
@@ -354,9 +354,7 @@ async fn serve(
 ) -> io::Result<()> {
     let Admitted { kind, caller, permit: _permit } = admitted;
     match kind {
-        Kind::Client(node, version) => {
-            native::serve_version(node, caller, arbiter, version, stream.attach()?, stop).await
-        }
+        Kind::Client(node) => native::serve(node, caller, arbiter, stream.attach()?, stop).await,
         Kind::Relay(node, target) => {
             drop(stop);
             // The connection to the target takes another descriptor.
@@ -400,12 +398,6 @@ fn is_unrestricted_password(guard: &Guard, password: &Secret) -> bool {
 fn denial_reason(denied: &Denied) -> String {
     let how = if *denied == Denied::Plain { ": set KV_TLS for kv-cli, or tls in a node's configuration" } else { "" };
     denied.told() + how
-}
-
-/// A refusal with free text that the caller can decode. Release 0.1.0 has only `Starting` for that.
-fn refusal_with(reason: String, hello: &Hello) -> Welcome {
-    let is_first_release = hello.newest < VERSION_OF_USERS;
-    Welcome::Refused(if is_first_release { Refusal::Starting { reason } } else { Refusal::Unproven { reason } })
 }
 
 fn accepted(version: u16, node: &NodeHandle) -> Welcome {

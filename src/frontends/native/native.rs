@@ -18,7 +18,7 @@ use bytes::Bytes;
 use kv_core::access::Need;
 use kv_core::id::Epoch;
 use kv_core::key::Key;
-use kv_core::request::{Answer, Failure, Kind, Operation, Request, Value};
+use kv_core::request::{Answer, Failure, Kind, Operation, Request};
 use kv_node::NodeHandle;
 use kv_node::actors::coordinator::messages::{Answers, Call};
 use kv_node::admin::gateway::GatewayConnection;
@@ -27,16 +27,14 @@ use kv_node::peers::outbox::{Outbox, OutboxLimits};
 use kv_node::runtime::env::{Moment, now};
 use kv_node::runtime::tasks;
 use kv_redis::capabilities;
-use kv_redis::collections::{AnyRead, convert_listing, is_collection, native_encoding, transactional_read_bytes_max};
-use kv_wire::client::{ClientRequest, EncodedRequest};
-use kv_wire::collection::{ReadMode, unexpected_stream};
+use kv_redis::collections::{AnyRead, Render, convert_listing, encode_natively, transactional_read_bytes_max};
+use kv_wire::client::EncodedRequest;
+use kv_wire::collection::ReadMode;
 use kv_wire::envelope::{Envelope, RequestEnvelope, ResponseEnvelope};
 use kv_wire::frame::{self, FrameReader};
-use kv_wire::handshake::{VERSION_OF_COLLECTIONS, VERSION_OF_KEEPALIVES, VERSIONS};
 use kv_wire::message::{ToClient, ToNode};
 use kv_wire::net::Stream;
 use kv_wire::progress::Keepalive;
-use kv_wire::report::{BackupRequest, Inspect, Inspection};
 use tokio::io::{AsyncRead, split};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
@@ -44,24 +42,12 @@ use tokio::time::timeout_at;
 /// How long the node reads after `Goodbye` if the client does not close its side.
 const GOODBYE_GRACE: Duration = Duration::from_millis(500);
 
-/// Serves a client of the oldest protocol version.
-pub async fn serve(
-    node: NodeHandle,
-    caller: Caller,
-    arbiter: usize,
-    stream: Stream,
-    stop: watch::Receiver<bool>,
-) -> io::Result<()> {
-    serve_version(node, caller, arbiter, VERSIONS.0, stream, stop).await
-}
-
 /// Runs until the client disconnects or violates the protocol, or the node stops. Holds `stop` until the last response
 /// is written.
-pub(super) async fn serve_version(
+pub(super) async fn serve(
     node: NodeHandle,
     caller: Caller,
     arbiter: usize,
-    version: u16,
     stream: Stream,
     stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
@@ -83,7 +69,7 @@ pub(super) async fn serve_version(
     let gateway = GatewayConnection::new(node.gateway.clone());
     let has_pinged = Cell::new(false);
     let session =
-        Rc::new(Session { node, caller, arbiter, version, answers: answers.clone(), reads, idle, gateway, has_pinged });
+        Rc::new(Session { node, caller, arbiter, answers: answers.clone(), reads, idle, gateway, has_pinged });
     let reader = FrameReader::new(read, limits.frames());
     let mut writing = pin!(answers.outbox.write_to(&mut write, limits.frame_bytes_max, idle));
     let served = tokio::select! {
@@ -169,7 +155,6 @@ struct Session {
     node: NodeHandle,
     caller: Caller,
     arbiter: usize,
-    version: u16,
     answers: Arc<SessionAnswers>,
     reads: Arc<ReadAnswers>,
     idle: Duration,
@@ -248,7 +233,7 @@ impl Session {
             if !reader.read_some(frames).await? {
                 return Ok(false);
             }
-            if keepalive.is_due(!frames.is_empty()) && self.version >= VERSION_OF_KEEPALIVES && self.has_pinged.get() {
+            if keepalive.is_due(!frames.is_empty()) && self.has_pinged.get() {
                 let _ = self.answers.outbox.push(ToClient::Pong(0).into());
             }
         }
@@ -294,20 +279,6 @@ impl Session {
                     Err(failure) => answers.answer(id, self.node.ring.load().ring.epoch, Err(failure)),
                 }
             }
-            // A released client would merge the replicas' copies of a mergeable value as if they were strings.
-            ToNode::Inspect { id, what: Inspect::Backup(BackupRequest::Take) }
-                if self.version < VERSION_OF_COLLECTIONS && self.node.ring.load().buckets.any_merges() =>
-            {
-                let reason = "this client cannot back up buckets with collections=merge; upgrade kv-cli";
-                self.answer_later(async move |_| ToClient::Shown { id, result: Err(Failure::Invalid(reason.into())) })
-            }
-            ToNode::Inspect { id, what: Inspect::Backup(request) } => {
-                self.answer_later(async move |Session { node, caller, .. }| {
-                    let result = node.serve_request(caller, ClientRequest::from_released(request), capabilities).await;
-                    let result = result.map(|response| Box::new(Inspection::Backup(response.into_released())));
-                    ToClient::Shown { id, result }
-                })
-            }
             ToNode::Inspect { id, what } => self.answer_later(async move |Session { node, caller, .. }| {
                 ToClient::Shown { id, result: node.show(caller, what).await.map(Box::new) }
             }),
@@ -321,9 +292,9 @@ impl Session {
                 })
             }
             ToNode::List { id, timeout_ms, request } => {
-                self.answer_later(async move |Session { node, caller, version, .. }| {
+                self.answer_later(async move |Session { node, caller, .. }| {
                     let page = node.list(caller, request, false, now() + millis(timeout_ms)).await;
-                    let result = page.and_then(|page| convert_listing(page, *version, node.env.wall_ms()));
+                    let result = page.map(|page| convert_listing(page, node.env.wall_ms()));
                     ToClient::Listed { id, epoch: node.ring.load().ring.epoch, result }
                 })
             }
@@ -349,7 +320,7 @@ impl Session {
     }
 
     fn read_any(self: &Rc<Self>, id: u64, Request { operation, options }: Request, mode: ReadMode) {
-        let render = (mode == ReadMode::WithElements).then_some(native_encoding(self.version));
+        let render = (mode == ReadMode::WithElements).then_some(encode_natively as Render);
         // A collection counts as all the values of the maximum size that it could hold.
         let limits = &self.node.config.node.limits.object;
         let bytes_max = transactional_read_bytes_max(&self.node, operation.key()).unwrap_or(limits.object_bytes_max);
@@ -357,11 +328,7 @@ impl Session {
         self.reads.in_flight.fetch_add(values, Ordering::Relaxed);
         self.answer_later(async move |Session { node, caller, arbiter, reads, .. }| {
             let read = AnyRead { node, caller, arbiter: *arbiter, key: operation.key().clone(), options };
-            let is_unknown = |value: &Value| render.is_some() && is_collection(value) && value.bytes.is_empty();
-            let result = match read.run(render).await {
-                Ok(Answer::Read { values, .. }) if values.iter().any(is_unknown) => Err(unexpected_stream(&read.key)),
-                result => result,
-            };
+            let result = read.run(render).await;
             reads.in_flight.fetch_sub(values, Ordering::Relaxed);
             ToClient::Answer { id, epoch: node.ring.load().ring.epoch, result }
         });

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::collection::{self, AnyContents, Collection, Environment, PageError, WRONG_TYPE};
+use kv_core::collection::{self, AnyContents, Collection, Environment, PageError};
 use kv_core::containment::contain;
 use kv_core::id::Epoch;
 use kv_core::key::Key;
@@ -13,8 +13,6 @@ use kv_core::sync::lock;
 use kv_node::NodeHandle;
 use kv_node::actors::coordinator::messages::{Answers, OrderedCall};
 use kv_node::clients::access::Caller;
-use kv_wire::collection::VERSION_OF_STREAMS;
-use kv_wire::handshake::{VERSION_8, VERSION_OF_COLLECTIONS};
 use kv_wire::list::ListPage;
 use tokio::sync::oneshot;
 
@@ -137,18 +135,9 @@ impl AnyRead<'_> {
     }
 }
 
-/// The encoding for a native client of protocol `version`. A client cannot decode that of a type it lacks.
-pub fn native_encoding(version: u16) -> Render {
-    match version {
-        VERSION_8.. => |contents| contents.encode(),
-        VERSION_OF_STREAMS.. => |mut contents| {
-            if let AnyContents::Stream(stream) = &mut contents {
-                stream.idempotency = Default::default();
-            }
-            contents.encode()
-        },
-        _ => |contents| contents.into_plain().map(|plain| plain.encode()).unwrap_or_default(),
-    }
+/// The [`Render`] of the native protocol.
+pub fn encode_natively(contents: AnyContents) -> Bytes {
+    contents.encode()
 }
 
 fn own_expiry(root: &Value) -> Option<u64> {
@@ -159,24 +148,18 @@ pub fn is_collection(value: &Value) -> bool {
     collection::is_marker(value.metadata.as_ref())
 }
 
-/// Prepares a listing for a client that speaks protocol `version`. Only collections without pages get their elements,
-/// so that the size of the page stays bounded.
-pub fn convert_listing(mut page: ListPage, version: u16, now_ms: u64) -> Result<ListPage, Failure> {
+/// Prepares a listing for a native client. Only collections without pages get their elements, so that the size of the
+/// page stays bounded.
+pub fn convert_listing(mut page: ListPage, now_ms: u64) -> ListPage {
     for listed in &mut page.keys {
         let Some(value) = listed.values.iter_mut().find(|value| is_collection(value)) else { continue };
-        if version < VERSION_OF_COLLECTIONS {
-            return Err(Failure::Invalid(format!(
-                "{WRONG_TYPE}: {} is a Redis collection, which this client cannot list with values; upgrade the client",
-                listed.name.escape_ascii()
-            )));
-        }
         // The zeros of a blob are not stored, so it can be far larger than its root.
         let root = Collection::decode(&value.bytes, || None).ok();
         let root = root.filter(|root| !root.kind().is_blob() || root.bytes() <= value.bytes.len());
         let contents =
             root.and_then(|root| AnyContents::of(&root, now_ms).ok()).filter(|contents| !contents.is_vacant(now_ms));
         value.expires_ms = own_expiry(value);
-        value.bytes = contents.map(native_encoding(version)).unwrap_or_default();
+        value.bytes = contents.map(encode_natively).unwrap_or_default();
     }
-    Ok(page)
+    page
 }

@@ -10,7 +10,6 @@ use actix::prelude::*;
 use self::gateway::Gateway;
 use self::inspector::{Inspector, InspectorParts};
 use crate::actors::replica::ReplicaParts;
-use crate::backup::archivist::Archivist;
 use crate::clients::access::Guard;
 use crate::cluster::cluster_connection::ClusterConnection;
 use crate::context::NodeContext;
@@ -19,7 +18,6 @@ use crate::runtime::env::now;
 pub(crate) fn start(
     context: &NodeContext,
     connection: &ClusterConnection,
-    archivist: Addr<Archivist>,
     guard: Arc<Guard>,
 ) -> (Arc<Gateway>, Addr<Inspector>) {
     let NodeContext { config, start, replicas, admission, redis, .. } = context;
@@ -43,7 +41,6 @@ pub(crate) fn start(
         guard,
         replicas: replicas.clone(),
         gateway: gateway.clone(),
-        archivist,
         lease,
         env: env.clone(),
         started: now(),

@@ -26,7 +26,7 @@ use kv_core::version::Record;
 use kv_storage::{Engine, Ranges, StorageError};
 use kv_wire::client::{BackupCommand, ClientResponse};
 use kv_wire::history::{HistoryCommand, HistoryRequest, HistoryResponse};
-use kv_wire::report::{BackupAnswer, BackupRequest, SnapshotReport, SnapshotRoots};
+use kv_wire::report::{BackupAnswer, SnapshotReport, SnapshotRoots};
 
 use super::roots::{RootCheck, verify_trees};
 use crate::actors::replica::{Budget, KeyCache, Replica, Visited, Walk, page_bytes, put};
@@ -76,10 +76,6 @@ struct Snapshot {
     view: Arc<RingView>,
     check: RootCheck,
 }
-
-#[derive(Message)]
-#[rtype(result = "BackupAnswer")]
-pub struct Archive(pub BackupRequest);
 
 #[derive(Message)]
 #[rtype(result = "ClientResponse")]
@@ -268,15 +264,6 @@ impl Actor for Archivist {
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         ctx.run_interval(IDLE / 4, |this, _| this.snapshots.retain(|_, open| open.last_used.elapsed() < IDLE));
-    }
-}
-
-impl Handler<Archive> for Archivist {
-    type Result = ResponseActFuture<Self, BackupAnswer>;
-
-    fn handle(&mut self, archive: Archive, ctx: &mut Context<Self>) -> Self::Result {
-        let response = self.handle(RunCommand(BackupCommand::from_released(archive.0)), ctx);
-        Box::pin(response.map(|response, _, _| response.into_released()))
     }
 }
 

@@ -2,7 +2,6 @@
 //! may change.
 
 mod counters;
-mod inspect;
 mod program;
 
 pub use program::{ReplyError, program_kind};

@@ -2,28 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use kv_core::id::{ClusterId, Epoch, NodeId, Partition, StoreId};
 use kv_core::transfer::Objects;
 use serde::{Deserialize, Serialize};
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum BackupRequest {
-    /// Takes a snapshot of the store, kept until it is released or unused for a minute. Answered by `Taken`.
-    Take,
-    /// Reads a page in [stored key](kv_core::key::Key::stored) order. Answered by `Page`. Safe to retry.
-    Read {
-        snapshot: u64,
-        /// The previous page's `next`.
-        after: Option<Bytes>,
-        /// Include partitions for which the store is not a primary, such as hints.
-        strays: bool,
-    },
-    /// Keeps the snapshot from expiring. Answered by `Done`.
-    Keep { snapshot: u64 },
-    /// Frees the snapshot. Answered by `Done`.
-    Release { snapshot: u64 },
-}
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum BackupAnswer {

@@ -36,8 +36,7 @@ async fn serve(stream: Stream, state: Arc<State>) {
     let welcome = match hello.agree(CLUSTER) {
         Err(refusal) => Welcome::Refused(refusal),
         Ok(version) => Welcome::Accepted {
-            // It decodes only the released messages.
-            version: version.min(6),
+            version,
             cluster: CLUSTER.into(),
             node: state.id,
             store: StoreId(state.id.0.into()),

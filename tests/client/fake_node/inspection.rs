@@ -2,8 +2,8 @@
 
 use kv_core::id::{Epoch, NodeId};
 use kv_wire::report::{
-    BackupAnswer, ClusterReport, HeldReport, Inspect, Inspection, LatencyReport, LocateReport, PeerReport, Phase,
-    ReplicaReport, Role, ServiceReport, SiblingReport, StatsReport, StatusReport,
+    ClusterReport, HeldReport, Inspect, Inspection, LatencyReport, LocateReport, PeerReport, Phase, ReplicaReport,
+    Role, ServiceReport, SiblingReport, StatsReport, StatusReport,
 };
 
 use super::{CLUSTER, State};
@@ -45,7 +45,6 @@ impl State {
             Inspect::Transfers => Inspection::Transfers(Box::default()),
             Inspect::Tombstones(_) => Inspection::Tombstones(Box::default()),
             Inspect::AntiEntropy => Inspection::AntiEntropy(Box::default()),
-            Inspect::Backup(_) => Inspection::Backup(BackupAnswer::Refused("nothing is held here".into())),
             Inspect::Repair { .. } => Inspection::Repairing { pairs: 0 },
             Inspect::Locate(key) => {
                 let partition = ring.partition_of(&key);

@@ -6,13 +6,19 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_core::access::Right::{self, Admin, Read, Watch, Write};
-use kv_core::access::UserChange;
-use kv_core::bucket::OnSiblings;
-use kv_core::id::{NodeId, StoreId};
-use kv_core::key::Key;
-use kv_core::request::{Change, Condition, Edit, Operation, Options, Request};
-use kv_core::ring::change::Action;
+use kv::core::access::Right::{self, Admin, Read, Watch, Write};
+use kv::core::access::UserChange;
+use kv::core::bucket::OnSiblings;
+use kv::core::id::{NodeId, StoreId};
+use kv::core::key::Key;
+use kv::core::request::{Change, Condition, Edit, Operation, Options, Request};
+use kv::core::ring::change::Action;
+use kv::wire::access::AccessRequest;
+use kv::wire::change::ChangeRequest;
+use kv::wire::list::ListRequest;
+use kv::wire::message::ToNode;
+use kv::wire::report::Inspect;
+use kv::wire::tree::TreeRequest;
 use kv_test_support::inspection::counter;
 use kv_test_support::resp::Reply;
 use kv_test_support::wait::until_true;
@@ -249,10 +255,6 @@ pub fn native(key: &Key) -> Vec<(Takes, ToNode)> {
         (PROGRESS, access(AccessRequest::Doors)),
         (ADMIN, call(Operation::Merge { key: key(), object: none(), held_ms: None })),
         (ADMIN, show(Inspect::Repair { bucket: None, all: false })),
-        (ADMIN, show(Inspect::Backup(BackupRequest::Take))),
-        (ADMIN, show(Inspect::Backup(BackupRequest::Read { snapshot: 0, after: None, strays: false }))),
-        (ADMIN, show(Inspect::Backup(BackupRequest::Keep { snapshot: 0 }))),
-        (ADMIN, show(Inspect::Backup(BackupRequest::Release { snapshot: 0 }))),
         (ADMIN, tree(TreeRequest::Get { path: path(), sync: false })),
         (ADMIN, tree(TreeRequest::List { path: path(), recursive: false, sync: false })),
         (ADMIN, tree(TreeRequest::Create { path: path(), data: none(), sequential: false, held: false })),
@@ -331,7 +333,6 @@ async fn every_operation_is_in_the_tables() {
         variants::<ClientRequest>("), "),
         variants::<Operation>("operation: "),
         variants::<Inspect>("what: "),
-        variants::<BackupRequest>("Backup("),
         variants::<TreeRequest>(&asked("Tree")),
         variants::<ChangeRequest>("Change("),
         variants::<AccessRequest>(&asked("Access")),
@@ -423,14 +424,11 @@ async fn try_all(locked: &Locked, user: &str, has: Option<&[Right]>) {
     match locked.native(user).await {
         Err(error) => judge(LOGIN, "a greeting", error.to_string(), true),
         Ok(mut connection) => {
-            let mut messages = native(&Key::bare("k"));
             for (takes, request) in extensions("b") {
                 let answer = format!("{:?}", connection.request([request.encode()]).await);
                 judge(takes, &format!("{request:?}"), answer.clone(), answer.contains("access denied"));
-                let released = request.to_released().map(Inspect::Backup);
-                messages.extend(released.map(|what| (takes, ToNode::Inspect { id: 0, what })));
             }
-            for (takes, message) in messages {
+            for (takes, message) in native(&Key::bare("k")) {
                 let answer = format!("{:?}", connection.ask(&message).await);
                 judge(takes, &format!("{message:?}"), answer.clone(), answer.contains("access denied"));
             }

@@ -16,8 +16,6 @@ use xxhash_rust::xxh3::xxh3_64;
 const CACHED_NAMES_MAX: usize = 10_000;
 /// JavaScript clients keep the cursor in a double.
 const CURSOR_BITS: u32 = f64::MANTISSA_DIGITS;
-/// Older releases issue cursors with a longer prefix of the same hash.
-const LEGACY_CURSOR_BITS: u32 = 63;
 const PARTITION_BITS: u32 = u16::BITS;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -33,8 +31,7 @@ impl ScanCursor {
     }
 
     pub fn from_number(number: u64) -> ScanCursor {
-        let excess_bits = if number >> CURSOR_BITS == 0 { 0 } else { LEGACY_CURSOR_BITS - CURSOR_BITS };
-        ScanCursor { partition: Partition(number as u16), name_hash: number >> (PARTITION_BITS + excess_bits) }
+        ScanCursor { partition: Partition(number as u16), name_hash: number >> PARTITION_BITS }
     }
 
     pub fn to_number(self) -> u64 {
@@ -98,12 +95,6 @@ mod tests {
             assert_eq!(cache.get(ScanCursor::from_number(number as u64)), Some(cursor));
         }
         assert_eq!(cache.latest_in(Partition(0)), Some(cursor(0, Some("a"))));
-    }
-
-    #[test]
-    fn cursors_of_older_releases_are_understood() {
-        let cursor = ScanCursor::from_number((xxh3_64(b"a") >> 17 << 16) | 7);
-        assert!(cursor.partition == Partition(7) && cursor.is_after(b"a") && !cursor.is_after(b"b"));
     }
 
     #[test]

@@ -18,8 +18,8 @@ use kv_core::ring::Member;
 use kv_storage::{self as storage, Engine};
 use kv_wire::message::{Examined, ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::report::{
-    AntiEntropyReport, BackupAnswer, BackupRequest, HintsReport, Inspect, Inspection, LocateReport, PeerReport,
-    RingReport, Role, StatsReport, StatusReport, TransfersReport,
+    AntiEntropyReport, HintsReport, Inspect, Inspection, LocateReport, PeerReport, RingReport, Role, StatsReport,
+    StatusReport, TransfersReport,
 };
 use kv_wire::report::{NO_PASSWORD_GAUGE, PANICS_COUNTER};
 use kv_wire::zones::ZoneLink;
@@ -32,7 +32,6 @@ use crate::actors::coordinator::Coordinator;
 use crate::actors::coordinator::messages::ReportLatencies;
 use crate::actors::replica::{HintGauge, Replica};
 use crate::admin::gateway::Gateway;
-use crate::backup::archivist::{Archive, Archivist};
 use crate::clients::access::Guard;
 use crate::clients::admission::Admission;
 use crate::cluster::lease::Lease;
@@ -82,7 +81,6 @@ pub struct InspectorParts {
     pub guard: Arc<Guard>,
     pub replicas: Arc<Vec<Addr<Replica>>>,
     pub gateway: Arc<Gateway>,
-    pub archivist: Addr<Archivist>,
     pub lease: Lease,
     pub env: Env,
     pub started: Moment,
@@ -234,12 +232,6 @@ impl Inspector {
         })
     }
 
-    fn backup(&self, request: BackupRequest) -> ResponseFuture<Inspection> {
-        let answer = self.parts.archivist.send(Archive(request));
-        let refused = |_| BackupAnswer::Refused("the node is stopping".into());
-        Box::pin(async move { Inspection::Backup(answer.await.unwrap_or_else(refused)) })
-    }
-
     fn cluster(&self) -> ResponseFuture<Inspection> {
         let (parts, peers) = (self.parts.clone(), self.peers());
         Box::pin(async move {
@@ -350,7 +342,6 @@ impl Handler<Show> for Inspector {
             Inspect::Hints => self.hints(),
             Inspect::Tombstones(bucket) => self.tombstones(bucket),
             Inspect::AntiEntropy => self.anti_entropy(),
-            Inspect::Backup(request) => self.backup(request),
             Inspect::Repair { bucket, all } => self.repair(StartRepair { bucket, all }),
             Inspect::Locate(key) => self.locate(key),
         }

@@ -20,7 +20,7 @@ use kv_wire::boxed;
 use kv_wire::group::{CROSS_SLOT_COUNTER, GroupReport, NON_ATOMIC_COUNTER, ShardReport, ShardRoute};
 use kv_wire::index::PausedIndex;
 use kv_wire::list::{ListPage, ListRequest};
-use kv_wire::report::{BackupRequest, Inspect, Inspection};
+use kv_wire::report::{Inspect, Inspection};
 use kv_wire::sample::Sample;
 use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 use kv_wire::workload::WorkloadReports;
@@ -216,12 +216,10 @@ impl NodeHandle {
             Inspect::Cluster | Inspect::Service | Inspect::Transfers | Inspect::Hints | Inspect::AntiEntropy => {
                 Need::Progress
             }
-            Inspect::Repair { .. } | Inspect::Backup(_) => ADMIN,
+            Inspect::Repair { .. } => ADMIN,
         })?;
-        match &what {
-            Inspect::Repair { .. } => caller.began("repair"),
-            Inspect::Backup(BackupRequest::Take) => caller.began("backup"),
-            _ => {}
+        if let Inspect::Repair { .. } = what {
+            caller.began("repair");
         }
         let mut shown = self.inner.inspector.send(Show(what)).await.map_err(|_| Failure::ShuttingDown)?;
         if let Inspection::Ring(report) = &mut shown {

@@ -5,7 +5,6 @@ use kv_core::request::Answer;
 use kv_wire::batch::write_answer;
 use kv_wire::envelope::{Envelope, ResponseEnvelope};
 use kv_wire::message::ToClient;
-use kv_wire::report::{BackupAnswer, Inspection};
 
 use super::Weigh;
 
@@ -37,10 +36,6 @@ impl Weigh for ToClient {
                 }
                 ToClient::Tree { result: Ok(answer), .. } => answer.weight(),
                 ToClient::Listed { result: Ok(page), .. } => page.weight(),
-                ToClient::Shown { result: Ok(shown), .. } => match &**shown {
-                    Inspection::Backup(BackupAnswer::Page(page)) => page.weight(),
-                    _ => 0,
-                },
                 _ => 0,
             }
     }
