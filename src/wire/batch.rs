@@ -28,8 +28,8 @@ const STORE: &[u8] = b"\x81\xa5Store\x96";
 const PROPOSE: &[u8] = b"\x81\xa7Propose\x96";
 const FETCHED: &[u8] = b"\x81\xa7Fetched\x93";
 const STORED: &[u8] = b"\x81\xa6Stored\x94";
-/// `Redis`, up to its ID.
-const REDIS: &[u8] = b"\x81\xa5Redis\x92";
+/// `PeerMessage`, up to its ID.
+const PEER_MESSAGE: &[u8] = b"\x81\xa5Redis\x92";
 const FORWARD: &[u8] = b"\x81\xa7Forward\x96";
 /// The start of a request whose operation is a `Put`.
 const PUT: &[u8] = b"\x92\x81\xa3Put\x96";
@@ -107,7 +107,7 @@ fn write_command(id: u64, command: &ForwardedCommand, to: &mut BytesMut) -> bool
         return false;
     }
     let start = to.len();
-    to.put(REDIS);
+    to.put(PEER_MESSAGE);
     id.write(to);
     to.put(FORWARD);
     epoch.write(to);
@@ -312,7 +312,7 @@ impl Decode for ToReplica {
             let (object, ()) = (from.read()?, from.tuple(2)?);
             let ballot = Ballot { time: from.read()?, is_retained: from.read()? };
             Some(ToReplica::Propose { id, epoch, deadline_ms, key, object, ballot })
-        } else if from.consume(REDIS) {
+        } else if from.consume(PEER_MESSAGE) {
             Some(PeerMessage { id: from.read()?, request: PeerRequest::Forward(read_command(from)?) })
         } else {
             None

@@ -184,7 +184,7 @@ impl ClientResponse {
 }
 
 /// A request is encoded apart from its batch, so that an unknown one does not end the connection.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct EncodedRequest(#[serde(with = "kv_core::blob")] pub Bytes);
 

@@ -9,6 +9,7 @@ use kv_core::bucket::OnSiblings;
 use kv_core::collection::{Contents, WRONG_TYPE};
 use kv_core::key::Key;
 use kv_core::msgpack;
+use kv_core::path::ProgramKind;
 use kv_core::request::{Change, Condition, Edit, Failure, Operation};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -101,6 +102,15 @@ pub fn update(key: Key, commands: Vec<Vec<Bytes>>) -> Operation {
     run(key, program.encode())
 }
 
+/// `None` unless the operation runs a program. A coordinator needs only this, so it does not decode the program.
+#[inline]
+pub fn program_kind(operation: &Operation) -> Option<ProgramKind> {
+    /// The MessagePack header of the variant `Mergeable`.
+    const MERGEABLE: &[u8] = b"\x81\xa9Mergeable";
+    let Operation::Edit { edit: Edit { change: Change::Run { program }, .. }, .. } = operation else { return None };
+    Some(if program.starts_with(MERGEABLE) { ProgramKind::Mergeable } else { ProgramKind::Exclusive })
+}
+
 impl Program {
     fn encode(&self) -> Bytes {
         msgpack::encode(self).into()
@@ -139,4 +149,59 @@ pub fn unexpected_stream(key: &Key) -> Failure {
 fn run(key: Key, program: Bytes) -> Operation {
     let (condition, change) = (Condition::Always, Change::Run { program });
     Operation::Edit { key, edit: Edit { condition, change, fetch: false, on_siblings: OnSiblings::Newest } }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_core::collection::{Kind, PageError, wrong_type};
+    use kv_core::id::NodeId;
+
+    use super::*;
+    use crate::message::ReplicaError;
+
+    fn program(operation: &Operation) -> &[u8] {
+        let Operation::Edit { edit: Edit { change: Change::Run { program }, .. }, .. } = operation else {
+            panic!("{operation:?} has no program");
+        };
+        program
+    }
+
+    #[test]
+    fn programs_keep_their_bytes() {
+        let key = || Key::bare("k");
+        let update = update(key(), vec![vec!["incr".into()]]);
+        assert_eq!(program(&update), b"\x81\xa9Mergeable\x93\xc4\x01k\xa6Atomic\x91\x81\xa7Command\x91\xc4\x04incr");
+        assert_eq!(program_kind(&update), Some(ProgramKind::Mergeable));
+
+        let restore = write(key(), &Contents::List(vec!["Mergeable".into()]), None, true);
+        assert!(program(&restore).starts_with(b"\x81\xa8Commands\x91\x94\xc4\x0akv.restore"));
+        assert_eq!(program_kind(&restore), Some(ProgramKind::Exclusive));
+
+        assert_eq!(program(&ReadMode::WithElements.operation(key())), b"\xa4Read");
+        assert_eq!(program(&ReadMode::WithoutElements.operation(key())), b"\xa8Describe");
+        assert_eq!(program_kind(&Operation::Get { key: key() }), None);
+    }
+
+    #[test]
+    fn page_errors_keep_their_bytes() {
+        let missing = &b"\x81\xabUnavailable\x92\x02\xd9\x30the replica lacks this version of the collection"[..];
+        let corrupt = &b"\x81\xabUnavailable\x92\x02\xb9the collection is corrupt"[..];
+        for (error, bytes) in [(PageError::Missing, missing), (PageError::Corrupt, corrupt)] {
+            assert_eq!(rmp_serde::to_vec(&error.clone().failure(NodeId(2))).unwrap(), bytes);
+            let failure = msgpack::decode::<Failure>(bytes).unwrap();
+            assert_eq!(PageError::of(&failure), Some(error));
+        }
+        // A coordinator reports a replica's refusal with that refusal's text.
+        assert_eq!(ReplicaError::MissingPages.to_string(), "the replica lacks this version of the collection");
+        assert_eq!(PageError::of(&PageError::Unreadable("disk".into()).failure(NodeId(2))), None);
+        assert_eq!(PageError::of(&Failure::Invalid("the collection is corrupt".into())), None);
+    }
+
+    #[test]
+    fn a_wrong_type_keeps_its_prefix() {
+        let released = "WRONGTYPE Operation against a key holding the wrong kind of value";
+        let failure = wrong_type(&[Kind::Hash as u8]);
+        assert!(failure.to_string().starts_with(&format!("{released}: it is a Redis hash")), "{failure}");
+        assert_eq!(WRONG_TYPE, released);
+    }
 }

@@ -12,7 +12,6 @@ use serde::de::DeserializeOwned;
 
 use super::access::{AccessRequest, Login};
 use super::client::ClientRequest;
-use super::envelope::{RequestEnvelope, ResponseEnvelope};
 use super::frame::{self, FrameError, FrameLimits, Splitter};
 use super::handshake::{Hello, Role, Welcome};
 use super::join::{Join, Joined};
@@ -29,8 +28,8 @@ const EXPECTED: [fn(&Bytes); 9] = [
     read::<Welcome>,
     read::<Join>,
     read::<Joined>,
-    read::<Vec<RequestEnvelope>>,
-    read::<Vec<ResponseEnvelope>>,
+    read::<Vec<ToNode>>,
+    read::<Vec<ToClient>>,
     read::<Vec<ToReplica>>,
     read::<Vec<ToCoordinator>>,
     read::<ClientRequest>,

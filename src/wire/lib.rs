@@ -17,7 +17,6 @@ pub mod collection;
 pub mod compat;
 pub mod copying;
 pub mod dial;
-pub mod envelope;
 pub mod exchange;
 pub mod frame;
 #[cfg(feature = "fuzzing")]

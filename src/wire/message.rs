@@ -18,6 +18,7 @@ use kv_core::version::fence::Ballot;
 use serde::{Deserialize, Serialize};
 
 use super::access::{AccessAnswer, AccessRequest};
+use super::client::{ClientResponse, EncodedRequest};
 use super::exchange::{LeavesAnswer, SumsAnswer};
 use super::list::{KeyCount, ListPage, ListRequest, Scan, Scanned};
 use super::peer::{PeerRequest, PeerResponse, RepairRequest};
@@ -53,10 +54,12 @@ pub enum ToNode {
     /// Lists or changes users, or requests the node's security status. Answered by [`ToClient::Access`]. If the
     /// connection breaks first, a change's outcome is unknown.
     Access { id: u64, timeout_ms: u32, request: AccessRequest },
+    /// Any [`ClientRequest`](super::client::ClientRequest). Answered by [`ToClient::Extension`].
+    Extension { id: u64, request: EncodedRequest },
 }
 
 /// A message from a node to a client.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub enum ToClient {
     /// The result of a [`ToNode::Call`].
     Answer {
@@ -78,6 +81,8 @@ pub enum ToClient {
     Goodbye(String),
     /// The result of a [`ToNode::Access`] request.
     Access { id: u64, result: Result<Box<AccessAnswer>, TreeFailure> },
+    /// The result of a [`ToNode::Extension`] request.
+    Extension { id: u64, result: Result<Box<ClientResponse>, Failure> },
 }
 
 /// A request from a coordinator, or from background work, to a replica.
@@ -234,11 +239,10 @@ pub enum ToReplica {
     Release { key: Key, ballot: Timestamp },
     /// Confirms [`ToCoordinator::Drained`], so that the receiver can close the link.
     DrainedAck,
-    /// Any [`PeerRequest`]. Answered by [`ToCoordinator::Redis`], if at all.
-    #[doc(hidden)]
-    Redis { id: u64, request: PeerRequest },
+    /// Any [`PeerRequest`]. Answered by [`ToCoordinator::PeerReply`], if at all.
+    #[serde(rename = "Redis")]
+    PeerMessage { id: u64, request: PeerRequest },
     /// Requests the node's status and traffic. Answered by [`ToCoordinator::Sample`].
-    #[doc(hidden)]
     Sample { id: u64 },
 }
 
@@ -264,12 +268,12 @@ impl ToReplica {
             | ToReplica::ForwardOrdered { deadline_ms, .. }
             | ToReplica::Claim { deadline_ms, .. }
             | ToReplica::Propose { deadline_ms, .. }
-            | ToReplica::Redis {
+            | ToReplica::PeerMessage {
                 request: PeerRequest::Repair { request: RepairRequest::Ingest { deadline_ms, .. }, .. },
                 ..
             }
             | ToReplica::Scan { deadline_ms, .. } => Some(*deadline_ms),
-            ToReplica::Redis { request: PeerRequest::Forward(command), .. } => Some(command.deadline_ms),
+            ToReplica::PeerMessage { request: PeerRequest::Forward(command), .. } => Some(command.deadline_ms),
             _ => None,
         }
     }
@@ -297,7 +301,7 @@ impl ToReplica {
             | ToReplica::ScanValues { id, .. }
             | ToReplica::ScanNames { id, .. }
             | ToReplica::Script { id, .. }
-            | ToReplica::Redis { id, .. }
+            | ToReplica::PeerMessage { id, .. }
             | ToReplica::Sample { id }
             | ToReplica::Scan { id, .. } => *id,
             ToReplica::Ping(_) | ToReplica::Release { .. } | ToReplica::DrainedAck => 0,
@@ -325,7 +329,7 @@ impl ToCoordinator {
             | ToCoordinator::Counted { id, .. }
             | ToCoordinator::BucketsCounted { id, .. }
             | ToCoordinator::Script { id, .. }
-            | ToCoordinator::Redis { id, .. }
+            | ToCoordinator::PeerReply { id, .. }
             | ToCoordinator::Sample { id, .. }
             | ToCoordinator::Scanned { id, .. } => *id,
             ToCoordinator::Pong(_) | ToCoordinator::Drained => 0,
@@ -395,8 +399,9 @@ pub enum ToCoordinator {
     /// The sender is stopping. It has answered every forwarded request that it executed and will execute no more, so
     /// the rest may be sent elsewhere. Sent once, unasked.
     Drained,
-    /// The answer to [`ToReplica::Redis`].
-    Redis { id: u64, response: PeerResponse },
+    /// The answer to [`ToReplica::PeerMessage`].
+    #[serde(rename = "Redis")]
+    PeerReply { id: u64, response: PeerResponse },
     /// The answer to [`ToReplica::Sample`].
     Sample { id: u64, sample: Box<Sample> },
 }
@@ -440,4 +445,32 @@ pub enum ReplicaError {
     /// was stored.
     #[error("the replica lacks this version of the collection")]
     MissingPages,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::ClientRequest;
+    use crate::frame;
+
+    #[test]
+    fn carried_requests_keep_their_bytes() {
+        let request = ToNode::Extension { id: 7, request: ClientRequest::Shards.encode() };
+        assert_eq!(frame::to_bytes(&request), b"\x81\xa9Extension\x92\x07\xc4\x07\xa6Shards"[..]);
+        let response = ToClient::Extension { id: 7, result: Ok(Box::new(ClientResponse::IndexChanged)) };
+        assert_eq!(frame::to_bytes(&response), b"\x81\xa9Extension\x92\x07\x81\xa2Ok\xacIndexChanged"[..]);
+
+        let request = ToReplica::PeerMessage { id: 7, request: PeerRequest::Stats };
+        assert_eq!(frame::to_bytes(&request), b"\x81\xa5Redis\x92\x07\xa5Stats"[..]);
+        let response = ToCoordinator::PeerReply { id: 7, response: PeerResponse::Readable };
+        assert_eq!(frame::to_bytes(&response), b"\x81\xa5Redis\x92\x07\xa8Readable"[..]);
+    }
+
+    #[test]
+    fn every_announcement_of_the_previous_release_is_decoded() {
+        for feature in ["Collections", "Streams", "Version6", "Version7", "Version8", "Version9"] {
+            let announcement = frame::to_bytes(&format!("Enable{feature}"));
+            assert_eq!(frame::decode::<PeerRequest>(&announcement).unwrap(), PeerRequest::EnableVersion9);
+        }
+    }
 }

@@ -15,7 +15,8 @@ use kv_core::transfer::log_search::{LogPage, LogQuery};
 use kv_core::version::{Context, Timestamp};
 use serde::{Deserialize, Serialize};
 
-pub use crate::compat::{PeerMessage, PeerReply};
+pub use crate::message::ToCoordinator::PeerReply;
+pub use crate::message::ToReplica::PeerMessage;
 use crate::publication::{MessageBatch, Publication};
 use crate::report::StatsReport;
 use crate::sizes::{BucketSizes, SizeRequest};

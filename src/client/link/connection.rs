@@ -12,17 +12,14 @@ use kv_core::access::acl::DEFAULT_USER;
 use kv_core::backoff::Backoff;
 use kv_core::id::{NodeId, StoreId};
 use kv_wire::access::Login;
-use kv_wire::envelope::{Envelope, RequestEnvelope, ResponseEnvelope};
 use kv_wire::frame::{self, FrameError, FrameLimits, FrameReader, GREETING};
-use kv_wire::handshake::{
-    Hello, Refusal, Role, VERSION_10, Welcome, check_node_version
-};
+use kv_wire::handshake::{Hello, Role, VERSION_10, Welcome, check_node_version};
 use kv_wire::message::{ToClient, ToNode};
 use kv_wire::net::{Destination, Stream};
 use kv_wire::progress::ProgressWriter;
 use kv_wire::relay::{RelayAnswer, RelayHello};
-use kv_wire::tls::Transport;
 use kv_wire::stranger;
+use kv_wire::tls::Transport;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
@@ -298,18 +295,11 @@ async fn read(mut reader: FrameReader<ActivityReader>, flight: &InFlight, health
             Err(error) => return error.to_string(),
         }
         for frame in frames.drain(..) {
-            let messages: Vec<ResponseEnvelope> = match frame::decode(&frame) {
+            let messages: Vec<ToClient> = match frame::decode(&frame) {
                 Ok(messages) => messages,
                 Err(error) => return error.to_string(),
             };
             for message in messages {
-                let message = match message {
-                    Envelope::Released(message) => message,
-                    Envelope::Extension { id, body } => {
-                        flight.complete(id, LinkResponse::Extension(body));
-                        continue;
-                    }
-                };
                 match message {
                     ToClient::Answer { id, epoch, result } => {
                         flight.complete(id, LinkResponse::Answer { epoch, result })
@@ -320,6 +310,7 @@ async fn read(mut reader: FrameReader<ActivityReader>, flight: &InFlight, health
                         flight.complete(id, LinkResponse::Listed { epoch, result })
                     }
                     ToClient::Access { id, result } => flight.complete(id, LinkResponse::Access(result)),
+                    ToClient::Extension { id, result } => flight.complete(id, LinkResponse::Extension(result)),
                     ToClient::Pong(_) => flight.pong(),
                     ToClient::Goodbye(reason) => {
                         health.down();
@@ -364,7 +355,7 @@ async fn write(
             }
             return None;
         }
-        let mut batch: Vec<RequestEnvelope> = flight.take_ping().into_iter().collect();
+        let mut batch: Vec<ToNode> = flight.take_ping().into_iter().collect();
         let mut bytes = 0;
         while bytes < BATCH_BYTES && flight.has_room() {
             let Some(call) = next.take().or_else(|| queue.try_recv().ok()) else { break };

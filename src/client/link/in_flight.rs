@@ -8,7 +8,6 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use kv_core::sync::lock;
-use kv_wire::envelope::RequestEnvelope;
 use kv_wire::message::ToNode;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -65,7 +64,7 @@ impl InFlight {
     }
 
     /// Marks a request as sent and returns its message; `None` if it has expired or was cancelled.
-    pub fn admit(&self, queued: Queued) -> Option<RequestEnvelope> {
+    pub fn admit(&self, queued: Queued) -> Option<ToNode> {
         let left = queued.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() || queued.reply.is_closed() || !queued.claim.take() {
             return None;
@@ -124,7 +123,7 @@ impl InFlight {
         }
     }
 
-    pub fn take_ping(&self) -> Option<RequestEnvelope> {
+    pub fn take_ping(&self) -> Option<ToNode> {
         let mut state = lock(&self.state);
         if state.ping != Ping::Wanted {
             return None;
@@ -133,7 +132,7 @@ impl InFlight {
             state.silent_since = Instant::now();
         }
         state.ping = Ping::Sent;
-        Some(ToNode::Ping(state.next_id()).into())
+        Some(ToNode::Ping(state.next_id()))
     }
 
     /// Fails every request in flight as [`LinkError::Lost`].

@@ -23,7 +23,6 @@ use kv_core::id::{Epoch, NodeId};
 use kv_core::request::{Answer, Failure, Operation, Request};
 use kv_wire::access::{AccessAnswer, AccessRequest};
 use kv_wire::client::{ClientRequest, ClientResponse};
-use kv_wire::envelope::RequestEnvelope;
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::message::ToNode;
 use kv_wire::report::{Inspect, Inspection};
@@ -191,10 +190,10 @@ impl Queued {
 }
 
 impl LinkRequest {
-    fn message(self, id: u64, left: Duration) -> RequestEnvelope {
+    fn message(self, id: u64, left: Duration) -> ToNode {
         let left_ms = left.as_millis().clamp(1, u32::MAX as u128) as u32;
-        RequestEnvelope::Released(match self {
-            LinkRequest::Extension(request) => return RequestEnvelope::Extension { id, body: request.encode() },
+        match self {
+            LinkRequest::Extension(request) => ToNode::Extension { id, request: request.encode() },
             LinkRequest::Inspect(what) => ToNode::Inspect { id, what },
             LinkRequest::Tree(request) => ToNode::Tree { id, timeout_ms: left_ms, request },
             LinkRequest::List(request) => ToNode::List { id, timeout_ms: left_ms, request },
@@ -203,7 +202,7 @@ impl LinkRequest {
                 request.options.timeout_ms = Some(left_ms);
                 ToNode::Call { id, epoch: Some(epoch), request }
             }
-        })
+        }
     }
 
     /// The approximate encoded size, for batching.

@@ -28,9 +28,7 @@ use kv_node::runtime::env::{Moment, now};
 use kv_node::runtime::tasks;
 use kv_redis::capabilities;
 use kv_redis::collections::{AnyRead, Render, convert_listing, encode_natively, transactional_read_bytes_max};
-use kv_wire::client::EncodedRequest;
 use kv_wire::collection::ReadMode;
-use kv_wire::envelope::{Envelope, RequestEnvelope, ResponseEnvelope};
 use kv_wire::frame::{self, FrameReader};
 use kv_wire::message::{ToClient, ToNode};
 use kv_wire::net::Stream;
@@ -93,13 +91,13 @@ pub(super) async fn serve(
 /// The response queue of one connection.
 struct SessionAnswers {
     caller: Caller,
-    outbox: Outbox<ResponseEnvelope>,
+    outbox: Outbox<ToClient>,
     in_flight: AtomicU32,
     answered: Notify,
 }
 
 impl SessionAnswers {
-    fn push(&self, message: ResponseEnvelope) {
+    fn push(&self, message: ToClient) {
         // Fails only if the connection has closed.
         let _ = self.outbox.push(message);
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
@@ -120,7 +118,7 @@ impl Answers for SessionAnswers {
     }
 
     fn answer(&self, id: u64, epoch: Epoch, result: Result<Answer, Failure>) {
-        self.push(ToClient::Answer { id, epoch, result }.into());
+        self.push(ToClient::Answer { id, epoch, result });
     }
 }
 
@@ -196,14 +194,7 @@ impl Session {
             }
             let mut calls = vec![];
             for frame in frames.drain(..) {
-                for message in frame::decode::<Vec<RequestEnvelope>>(&frame)? {
-                    let message = match message {
-                        Envelope::Released(message) => message,
-                        Envelope::Extension { id, body } => {
-                            self.serve_extension(id, body);
-                            continue;
-                        }
-                    };
+                for message in frame::decode::<Vec<ToNode>>(&frame)? {
                     if let ToNode::Call { request, .. } = &message
                         && may_return_value(request)
                     {
@@ -234,7 +225,7 @@ impl Session {
                 return Ok(false);
             }
             if keepalive.is_due(!frames.is_empty()) && self.has_pinged.get() {
-                let _ = self.answers.outbox.push(ToClient::Pong(0).into());
+                let _ = self.answers.outbox.push(ToClient::Pong(0));
             }
         }
         Ok(true)
@@ -254,7 +245,7 @@ impl Session {
 
     /// Returns the deadline for further requests.
     fn say_goodbye(&self, why: &str) -> Moment {
-        let _ = self.answers.outbox.push(ToClient::Goodbye(why.into()).into());
+        let _ = self.answers.outbox.push(ToClient::Goodbye(why.into()));
         self.gateway.hurry();
         now() + GOODBYE_GRACE
     }
@@ -304,19 +295,15 @@ impl Session {
                     result: node.access(caller, request, millis(timeout_ms)).await.map(Box::new),
                 })
             }
+            ToNode::Extension { id, request } => self.answer_later(async move |Session { node, caller, .. }| {
+                let result = async { node.serve_request(caller, request.decode()?, capabilities).await };
+                ToClient::Extension { id, result: result.await.map(Box::new) }
+            }),
             ToNode::Ping(ping) => {
                 self.has_pinged.set(true);
-                let _ = self.answers.outbox.push(ToClient::Pong(ping).into());
+                let _ = self.answers.outbox.push(ToClient::Pong(ping));
             }
         }
-    }
-
-    fn serve_extension(self: &Rc<Self>, id: u64, request: EncodedRequest) {
-        self.answer_later(async move |Session { node, caller, .. }| {
-            let result = async { node.serve_request(caller, request.decode()?, capabilities).await };
-            let body = result.await.map(Box::new);
-            ResponseEnvelope::Extension { id, body }
-        });
     }
 
     fn read_any(self: &Rc<Self>, id: u64, Request { operation, options }: Request, mode: ReadMode) {
@@ -334,10 +321,10 @@ impl Session {
         });
     }
 
-    fn answer_later<M: Into<ResponseEnvelope>>(self: &Rc<Self>, answer: impl AsyncFnOnce(&Session) -> M + 'static) {
+    fn answer_later(self: &Rc<Self>, answer: impl AsyncFnOnce(&Session) -> ToClient + 'static) {
         self.answers.in_flight.fetch_add(1, Ordering::Relaxed);
         let session = self.clone();
-        tasks::spawn(async move { session.answers.push(answer(&session).await.into()) });
+        tasks::spawn(async move { session.answers.push(answer(&session).await) });
     }
 }
 

@@ -103,7 +103,7 @@ impl FakeNode {
             ToNode::Inspect { id, .. } => {
                 Some(ToClient::Shown { id, result: Err(Failure::Invalid("only the ring".into())) })
             }
-            ToNode::Tree { .. } | ToNode::List { .. } | ToNode::Access { .. } => None,
+            ToNode::Tree { .. } | ToNode::List { .. } | ToNode::Access { .. } | ToNode::Extension { .. } => None,
             ToNode::Ping(id) => Some(ToClient::Pong(id)),
         }
     }

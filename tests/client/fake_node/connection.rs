@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kv_core::id::StoreId;
+use kv_core::request::Failure;
 use kv_wire::frame::{self, FrameLimits, FrameReader, GREETING};
 use kv_wire::handshake::{Hello, Welcome};
 use kv_wire::message::{ToClient, ToNode};
@@ -125,6 +126,9 @@ impl State {
             ToNode::Ping(id) => Handled::Say(ToClient::Pong(id)),
             ToNode::Tree { .. } => unreachable!("the tree answers by itself"),
             ToNode::Access { id, .. } => Handled::Say(ToClient::Access { id, result: Err(TreeFailure::ShuttingDown) }),
+            ToNode::Extension { id, .. } => {
+                Handled::Say(ToClient::Extension { id, result: Err(Failure::Invalid("unknown request".into())) })
+            }
             ToNode::List { id, request, .. } => {
                 let epoch = self.ring.lock().unwrap().ring.epoch;
                 Handled::Say(ToClient::Listed { id, epoch, result: Ok(self.memory.lock().unwrap().list(request)) })

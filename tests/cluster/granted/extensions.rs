@@ -9,8 +9,8 @@ use kv_test_support::wait::SOON;
 use kv_testing::Cluster;
 use kv_wire::client::{ClientRequest, ClientResponse, EncodedRequest};
 use kv_wire::dial::dial;
-use kv_wire::envelope::{RequestEnvelope, ResponseEnvelope};
 use kv_wire::frame::{FrameLimits, FrameReader};
+use kv_wire::message::{ToClient, ToNode};
 use kv_wire::restore::{PAGE_OBJECTS_MAX, RestorePage};
 use kv_wire::tls::Transport;
 use tokio::io::AsyncWriteExt;
@@ -23,13 +23,13 @@ impl Native {
         &mut self,
         requests: [EncodedRequest; N],
     ) -> [Result<ClientResponse, Failure>; N] {
-        let batch = Vec::from_iter((0..).zip(requests).map(|(id, body)| RequestEnvelope::Extension { id, body }));
+        let batch = Vec::from_iter((0..).zip(requests).map(|(id, request)| ToNode::Extension { id, request }));
         self.0.get_mut().write_all(&framed(&batch)).await.unwrap();
         let mut results = [const { None }; N];
         while results.iter().any(Option::is_none) {
-            for message in self.0.read_one::<Vec<ResponseEnvelope>>().await.unwrap().expect("an answer") {
-                let ResponseEnvelope::Extension { id, body } = message else { panic!("{message:?}") };
-                results[id as usize] = Some(body.map(|response| *response));
+            for message in self.0.read_one::<Vec<ToClient>>().await.unwrap().expect("an answer") {
+                let ToClient::Extension { id, result } = message else { panic!("{message:?}") };
+                results[id as usize] = Some(result.map(|response| *response));
             }
         }
         results.map(Option::unwrap)

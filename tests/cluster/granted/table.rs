@@ -6,19 +6,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv::core::access::Right::{self, Admin, Read, Watch, Write};
-use kv::core::access::UserChange;
-use kv::core::bucket::OnSiblings;
-use kv::core::id::{NodeId, StoreId};
-use kv::core::key::Key;
-use kv::core::request::{Change, Condition, Edit, Operation, Options, Request};
-use kv::core::ring::change::Action;
-use kv::wire::access::AccessRequest;
-use kv::wire::change::ChangeRequest;
-use kv::wire::list::ListRequest;
-use kv::wire::message::ToNode;
-use kv::wire::report::Inspect;
-use kv::wire::tree::TreeRequest;
+use kv_core::access::Right::{self, Admin, Read, Watch, Write};
+use kv_core::access::UserChange;
+use kv_core::bucket::OnSiblings;
+use kv_core::id::{NodeId, StoreId};
+use kv_core::key::Key;
+use kv_core::request::{Change, Condition, Edit, Operation, Options, Request};
+use kv_core::ring::change::Action;
 use kv_test_support::inspection::counter;
 use kv_test_support::resp::Reply;
 use kv_test_support::wait::until_true;
@@ -29,7 +23,7 @@ use kv_wire::history::{HistoryCommand, HistoryRequest};
 use kv_wire::index::IndexChange;
 use kv_wire::list::ListRequest;
 use kv_wire::message::ToNode;
-use kv_wire::report::{BackupRequest, Inspect};
+use kv_wire::report::Inspect;
 use kv_wire::resharding::{ReshardCommand, ReshardRequest};
 use kv_wire::restore::{ImportPage, RestorePage};
 use kv_wire::tree::TreeRequest;
@@ -253,6 +247,7 @@ pub fn native(key: &Key) -> Vec<(Takes, ToNode)> {
         (PROGRESS, change(ChangeRequest::Plan)),
         (PROGRESS, change(ChangeRequest::Progress)),
         (PROGRESS, access(AccessRequest::Doors)),
+        (WATCH, ToNode::Extension { id: 0, request: ClientRequest::Workload.encode() }),
         (ADMIN, call(Operation::Merge { key: key(), object: none(), held_ms: None })),
         (ADMIN, show(Inspect::Repair { bucket: None, all: false })),
         (ADMIN, tree(TreeRequest::Get { path: path(), sync: false })),

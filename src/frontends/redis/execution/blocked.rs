@@ -6,11 +6,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::collection::Kind;
+use kv_core::collection::{Kind, WRONG_TYPE};
 use kv_core::key::Key;
 use kv_node::runtime::env::Moment;
 use kv_resp::Reply;
-use kv_wire::compat::ReplyError;
 
 use crate::error::CommandError;
 use crate::table::{Call, Flag};
@@ -35,7 +34,7 @@ pub fn cancelled(is_cancelled: &Cell<bool>) -> impl Future<Output = ()> {
 
 /// `XREAD` keeps waiting if its key gets another type. `XREADGROUP` replies the error.
 pub fn awaits_new_stream(call: &Call, reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if ReplyError::of(text) == Some(ReplyError::WrongType))
+    matches!(reply, Reply::Error(text) if text == WRONG_TYPE)
         && call.stream_read().is_some_and(|read| read.group.is_none())
 }
 

@@ -1,7 +1,7 @@
 //! Combines the per-key replies of a command, which may arrive in any order.
 
+use kv_core::collection::WRONG_TYPE;
 use kv_resp::Reply;
-use kv_wire::compat::ReplyError;
 
 use crate::table::Join;
 
@@ -21,7 +21,7 @@ impl Joiner {
         match (self.join, &mut self.reply, reply) {
             (_, Reply::Error(_), _) => {}
             // `MGET` replies null for a key that is not a string.
-            (Join::Array, _, Reply::Error(message)) if ReplyError::of(&message) == Some(ReplyError::WrongType) => {}
+            (Join::Array, _, Reply::Error(message)) if message == WRONG_TYPE => {}
             (_, joined, error @ Reply::Error(_)) => *joined = error,
             (Join::Array, Reply::Array(elements), reply) => elements[part] = reply.detach(),
             (Join::Sum, Reply::Integer(sum), Reply::Integer(number)) => *sum += number,

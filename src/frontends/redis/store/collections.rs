@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::access::Right;
-use kv_core::collection::{AnyContents, PageError, is_marker, merge};
+use kv_core::collection::{AnyContents, PageError, WRONG_TYPE, is_marker, merge};
 use kv_core::key::Key;
 use kv_core::request::{Change, Condition, Failure, KeyState, Options, Value};
 use kv_node::NodeHandle;
 use kv_node::clients::access::Caller;
 use kv_resp::Reply;
 use kv_wire::boxed;
-use kv_wire::compat::ReplyError;
 
 use super::channel::{Channel, RequestOrder, Shared};
 use super::client::{Client, Snapshot, unexpected_answer};
@@ -109,7 +108,7 @@ impl Client {
         }
         let replies = self.query(key, snapshot, one_command(key, "kv.dump", vec!["RESERVED".into()])).await?;
         match replies.first() {
-            Some(Reply::Error(message)) if ReplyError::of(message) != Some(ReplyError::WrongType) => {
+            Some(Reply::Error(message)) if message != WRONG_TYPE => {
                 Err(Failure::Invalid(message.strip_prefix("ERR ").unwrap_or(message).into()))
             }
             reply => Ok(reply.and_then(Dump::from_reply)),

@@ -20,7 +20,7 @@ pub enum Program {
     Commands(Vec<Vec<Bytes>>),
     /// Commands and scripts.
     Steps { key: Bytes, mode: ProgramMode, steps: Vec<WireStep> },
-    /// Like `Steps`, if all of them only read or can be merged. `compat::program_kind` recognizes this variant.
+    /// Like `Steps`, if all of them only read or can be merged. `collection::program_kind` recognizes this variant.
     Mergeable { key: Bytes, mode: ProgramMode, steps: Vec<WireStep> },
 }
 
@@ -112,7 +112,7 @@ mod tests {
     use kv_core::key::Key;
     use kv_core::path::ProgramKind;
     use kv_core::request::{Condition, Edit, Operation};
-    use kv_wire::compat::program_kind;
+    use kv_wire::collection::program_kind;
 
     use super::*;
 

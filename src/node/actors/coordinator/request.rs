@@ -11,7 +11,7 @@ use kv_core::path::{Requirements, RoutedRequest, Scope, Source, WriteMode};
 use kv_core::request::{Answer, Edited, Failure, Kind, Operation, Request};
 use kv_core::ring::{Ring, Route};
 use kv_core::version::Timestamp;
-use kv_wire::compat;
+use kv_wire::collection::program_kind;
 use kv_wire::message::ToReplica;
 use kv_wire::peer::Constraints;
 
@@ -68,7 +68,7 @@ impl Job {
     /// The part of the job that decides its path.
     pub fn routed(&self) -> RoutedRequest<'_> {
         let Job { request, source, constraints, declined, .. } = self;
-        let program = compat::program_kind(&request.operation);
+        let program = program_kind(&request.operation);
         RoutedRequest { request, source: *source, program, after: constraints.after, declined, is_zonal: false }
     }
 

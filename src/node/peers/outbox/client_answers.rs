@@ -3,28 +3,17 @@
 use bytes::BytesMut;
 use kv_core::request::Answer;
 use kv_wire::batch::write_answer;
-use kv_wire::envelope::{Envelope, ResponseEnvelope};
 use kv_wire::message::ToClient;
 
 use super::Weigh;
 
 const OVERHEAD: usize = 64;
 
-impl Weigh for ResponseEnvelope {
-    fn write_directly(&self, out: &mut BytesMut) -> bool {
-        matches!(self, Envelope::Released(answer) if write_answer(answer, out))
-    }
-
-    #[inline]
-    fn weight(&self) -> usize {
-        match self {
-            Envelope::Released(message) => message.weight(),
-            Envelope::Extension { body, .. } => OVERHEAD + body.as_ref().map_or(0, |response| response.weight()),
-        }
-    }
-}
-
 impl Weigh for ToClient {
+    fn write_directly(&self, out: &mut BytesMut) -> bool {
+        write_answer(self, out)
+    }
+
     fn weight(&self) -> usize {
         OVERHEAD
             + match self {
@@ -36,6 +25,7 @@ impl Weigh for ToClient {
                 }
                 ToClient::Tree { result: Ok(answer), .. } => answer.weight(),
                 ToClient::Listed { result: Ok(page), .. } => page.weight(),
+                ToClient::Extension { result: Ok(response), .. } => response.weight(),
                 _ => 0,
             }
     }

@@ -8,7 +8,6 @@ use kv_core::key::Key;
 use kv_node::redis::waiters::Waiter;
 use kv_node::runtime::env::{Moment, now};
 use kv_resp::Reply;
-use kv_wire::compat::ReplyError;
 use tokio::time::{sleep, sleep_until};
 
 use super::planner::plan;
@@ -72,9 +71,7 @@ impl PrimaryWait {
                 let grace = client.node().config.node.timing.request_timeout();
                 deadline = deadline.map(|deadline| deadline.checked_add(grace).unwrap_or(deadline));
             }
-            Outcome::Reply(Reply::Error(text))
-                if ReplyError::of(&text) == Some(ReplyError::Transient) && !client.node().redirects_clients() =>
-            {
+            Outcome::Reply(Reply::Error(text)) if is_transient(&text) && !client.node().redirects_clients() => {
                 waiter.on_failure();
                 reply_at_deadline = Reply::Error(text);
             }
@@ -175,4 +172,9 @@ async fn pop(call: Call, session: &mut Session) -> CommandResult {
         }
         _ => unreachable!("no blocking command runs on each of its keys"),
     }
+}
+
+/// Whether the error reply says that the command had no effect, and may succeed later.
+fn is_transient(error: &str) -> bool {
+    matches!(error.split_once(' '), Some(("NOREPLICAS" | "TRYAGAIN", _)))
 }
