@@ -105,12 +105,16 @@ impl Client {
         }
     }
 
-    /// `None` if the node is older than release 0.1.4.
-    pub async fn capabilities(&self) -> Result<Option<Capabilities>, ClientError> {
-        match self.request(None, ClientRequest::Capabilities).await? {
-            ClientResponse::Capabilities(capabilities) => Ok(Some(capabilities)),
-            _ => Ok(None),
+    /// The commands and limits of any reachable node.
+    pub async fn capabilities(&self) -> Result<Capabilities, ClientError> {
+        let request = LinkRequest::Extension(Arc::new(ClientRequest::Capabilities));
+        let (response, link) = dispatch::ask(&self.topology, None, request).await?;
+        if let LinkResponse::Extension(result) = response
+            && let ClientResponse::Capabilities(capabilities) = *result?
+        {
+            return Ok(capabilities);
         }
+        Err(unexpected_response(&link))
     }
 }
 

@@ -86,6 +86,6 @@ impl WorkloadReport {
 pub struct WorkloadReports {
     /// In node order.
     pub nodes: Vec<WorkloadReport>,
-    /// The members that are down, slow or of an older release.
+    /// The members that are down or slow.
     pub missing: Vec<NodeId>,
 }

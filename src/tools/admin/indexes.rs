@@ -1,28 +1,17 @@
 //! Reads and copies the definitions of a bucket's search indexes.
 
 use kv_cli_runtime::CliError;
-use kv_client::{Client, ClientError};
-use kv_core::request::Failure;
+use kv_client::Client;
 use kv_search::Schema;
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::index::{IndexChange, IndexDefinition};
 
-/// Empty for an ordinary bucket, and in a cluster with a node of release 0.1.5 or older, which cannot have any.
+/// Empty for an ordinary bucket.
 pub async fn read(client: &Client, bucket: &str) -> Result<Vec<IndexDefinition>, CliError> {
-    if !is_supported(client).await? {
-        return Ok(vec![]);
+    match client.request(None, ClientRequest::Indexes(bucket.to_owned().into())).await? {
+        ClientResponse::Indexes(definitions) => Ok(definitions),
+        _ => Err(CliError::unexpected_response()),
     }
-    match client.request(None, ClientRequest::Indexes(bucket.to_owned().into())).await {
-        Ok(ClientResponse::Indexes(definitions)) => Ok(definitions),
-        Ok(_) => Err(CliError::unexpected_response()),
-        // The request has reached another node, which does not know it.
-        Err(ClientError::Failure(Failure::Invalid(_))) => Ok(vec![]),
-        Err(error) => Err(error.into()),
-    }
-}
-
-async fn is_supported(client: &Client) -> Result<bool, CliError> {
-    Ok(client.capabilities().await?.is_some_and(|node| node.commands.iter().any(|name| name == "ft.create")))
 }
 
 pub async fn change(client: &Client, bucket: &str, change: IndexChange) -> Result<(), CliError> {

@@ -77,17 +77,12 @@ impl Top {
     }
 }
 
-/// Any node gathers the reports of all, unless it runs an older release.
+/// Any node gathers the reports of all.
 async fn fetch(client: &Client) -> Result<WorkloadReports, CliError> {
-    let ring = client.ring();
-    let mut error = None;
-    for node in [None].into_iter().chain(ring.ring.members().iter().map(|member| Some(member.node))) {
-        match client.request(node, ClientRequest::Workload).await {
-            Ok(ClientResponse::Workload(reports)) => return Ok(reports),
-            other => error = error.or(other.err()),
-        }
+    match client.request(None, ClientRequest::Workload).await? {
+        ClientResponse::Workload(reports) => Ok(reports),
+        _ => Err(CliError::unexpected_response()),
     }
-    Err(error.map_or_else(|| CliError::Usage("the nodes run a release without `top`; upgrade them".into()), Into::into))
 }
 
 fn fitting_rows(reports: &WorkloadReports) -> Option<usize> {
@@ -128,10 +123,7 @@ fn print(workload: &Workload, output: &mut Output) {
     }
     output.table(&nodes);
     if !workload.missing_nodes.is_empty() {
-        output.line(format_args!(
-            "No report from node {} (down, slow or an older release)",
-            list(&workload.missing_nodes)
-        ));
+        output.line(format_args!("No report from node {} (down or slow)", list(&workload.missing_nodes)));
     }
     for table in [commands, keys, slow, clients] {
         output.paragraph().table(&table);

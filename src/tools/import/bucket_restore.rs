@@ -86,7 +86,7 @@ impl BucketRestore<'_> {
     fn check<'a>(&'a self, client: &'a Client, settings: &'a BucketSettings) -> CliFuture<'a, u64> {
         Box::pin(async move {
             let limits = read_limits(client, settings.transactions).await?;
-            let rules = Rules { settings, limits: limits.as_ref(), drop_siblings: self.drop_siblings };
+            let rules = Rules { settings, limits: &limits, drop_siblings: self.drop_siblings };
             let mut snapshot = self.open().await?;
             let mut keys = 0;
             while let Some(page) = snapshot.next_page(&|key| key.bucket == self.source.as_ref()).await? {

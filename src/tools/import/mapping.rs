@@ -68,10 +68,10 @@ impl Mapping {
     }
 }
 
-/// `None` if the user lacks the watch permission, or the node is older than the request.
+/// `None` if the user lacks the watch permission.
 pub async fn capabilities(client: &Client) -> Result<Option<Capabilities>, ClientError> {
     match client.capabilities().await {
         Err(error) if error.is_denied() => Ok(None),
-        result => result,
+        result => result.map(Some),
     }
 }

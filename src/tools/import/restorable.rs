@@ -9,7 +9,7 @@ use crate::entry::{Data, Value};
 
 pub struct Rules<'a> {
     pub settings: &'a BucketSettings,
-    pub limits: Option<&'a Limits>,
+    pub limits: &'a Limits,
     pub drop_siblings: bool,
 }
 
@@ -25,8 +25,7 @@ impl Rules<'_> {
             let advice = "To keep only the newest, add --drop-siblings.";
             return Err(format!("has siblings that cannot be written to the target bucket. {advice}"));
         }
-        let Some(limits) = self.limits else { return Ok(()) };
-        check_limits(key, values, limits, self.settings.transactions).map_err(|reason| {
+        check_limits(key, values, self.limits, self.settings.transactions).map_err(|reason| {
             format!("{reason} in the target bucket. Raise it on every node, or choose another bucket with --into.")
         })
     }

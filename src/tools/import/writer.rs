@@ -226,9 +226,6 @@ impl CollectionWrite<'_> {
         match last {
             // Another client has created the key meanwhile.
             Some(written) if written.siblings > 1 && self.condition == Condition::Absent => Ok(Outcome::Skipped),
-            Some(written) if exists && Some(&written.context) == before.context.as_ref() => {
-                Err(invalid("an older node cannot replace a key this large; upgrade all nodes, or delete the key"))
-            }
             _ => Ok(Outcome::Written(1)),
         }
     }

@@ -13,15 +13,14 @@ use crate::stored::StoredBackup;
 /// A restore stops after this many refusals, whose cause is then unlikely to be the keys.
 const REFUSED_KEYS_MAX: u64 = 100;
 
-/// `None` if the node is older than release 0.1.4.
-pub async fn read_limits(client: &Client, is_transactional: bool) -> Result<Option<Limits>, CliError> {
+pub async fn read_limits(client: &Client, is_transactional: bool) -> Result<Limits, CliError> {
     let node = client.capabilities().await?;
-    Ok(node.map(|node| if is_transactional { node.transactional } else { node.ordinary }))
+    Ok(if is_transactional { node.transactional } else { node.ordinary })
 }
 
 /// A merge is exempt from the limits on values, but not from those on names.
 pub async fn check_names(client: &Client, backup: &StoredBackup) -> Result<(), CliError> {
-    let Some(limits) = read_limits(client, false).await? else { return Ok(()) };
+    let limits = read_limits(client, false).await?;
     let longest = match backup.manifest.longest_names {
         Some(longest) => longest,
         None => measure_names(backup).await?,

@@ -103,7 +103,7 @@ async fn find_obstacle(client: &Client, node: NodeId) -> Result<Option<String>, 
     };
     let is_up = cluster.members.iter().any(|member| member.node == node && member.up);
     if is_up && !impairments::ask(client, [cluster.asked]).await.get(&node).is_some_and(|known| known.cordoned) {
-        return Ok(Some("has not applied the cordon, which needs release 0.1.5 on every node".into()));
+        return Ok(Some("has not applied the cordon".into()));
     }
     if let Some(ServiceReport::Nookeeper(service)) = &cluster.service
         && service.leader.is_none_or(|leader| leader == node)

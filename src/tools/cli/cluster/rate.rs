@@ -17,7 +17,7 @@ use crate::table::bytes;
 
 const AFTER_HELP: &str = "\
 A limit applies to each node, also to the work that is running, and lasts across restarts. It replaces bytes_per_s_max \
-in the nodes' configuration until it is set to default. Nodes of release 0.1.3 ignore it.
+in the nodes' configuration until it is set to default.
 
 Examples:
   kv-cli cluster rate

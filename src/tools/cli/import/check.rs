@@ -37,7 +37,6 @@ pub async fn check(
     output: &mut Output,
 ) -> Result<Exit, CliError> {
     let node = client.capabilities().await?;
-    let node = node.ok_or_else(|| CliError::Usage("--check needs nodes of release 0.1.4 or newer".into()))?;
     let mut report = Report::default();
     check_servers(&mut report, &overview.servers, &node);
     report.problems.extend(overview.libraries.errors.iter().map(|(message, _)| message.clone()));

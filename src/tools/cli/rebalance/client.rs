@@ -6,7 +6,6 @@ use kv_diagnostics::advice::remedies;
 use kv_wire::change::{ChangeAnswer, ChangeFailure, ChangeReport, ChangeRequest, PlanReport, StagedReport};
 use kv_wire::tree::TreeFailure;
 
-use crate::compat::is_factor_unsupported;
 use crate::connection::ConnectOptions;
 
 pub struct RebalanceClient {
@@ -40,13 +39,9 @@ impl RebalanceClient {
     }
 
     pub async fn stage(&self, request: ChangeRequest) -> Result<StagedReport, CliError> {
-        let is_factor = matches!(&request, ChangeRequest::Stage(action) if action.as_replication().is_some());
         match self.client.change(request).await {
             Ok(ChangeAnswer::Staged(staged)) => Ok(staged),
             Ok(_) => Err(CliError::unexpected_response()),
-            Err(ClientError::Tree(TreeFailure::Change(failure))) if is_factor && is_factor_unsupported(&failure) => {
-                Err(CliError::Usage("a new replication factor needs release 0.1.3 or newer on every node".into()))
-            }
             Err(error) => Err(advised(error, &self.cluster)),
         }
     }

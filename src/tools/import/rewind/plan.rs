@@ -127,15 +127,10 @@ impl Plan {
     }
 
     /// `limits` are those of ordinary and of transactional buckets.
-    fn add(
-        &mut self,
-        difference: Difference,
-        limits: &[Option<Limits>; 2],
-        drop_siblings: bool,
-    ) -> Result<(), CliError> {
+    fn add(&mut self, difference: Difference, limits: &[Limits; 2], drop_siblings: bool) -> Result<(), CliError> {
         let Difference { key, action, mut wanted, found } = difference;
         let settings = self.buckets.settings(&key.bucket);
-        let rules = Rules { settings, limits: limits[usize::from(settings.transactions)].as_ref(), drop_siblings };
+        let rules = Rules { settings, limits: &limits[usize::from(settings.transactions)], drop_siblings };
         rules.fit(&key, &mut wanted.values).map_err(|reason| refusal(format!("{key} {reason}")))?;
         if drop_siblings && are_equal(&wanted.values, &found.values, self.clock.now_ms()) {
             self.equal += 1;

@@ -73,7 +73,7 @@ export class NodeView {
     );
     this.#history.update(frames, samples.latency_bounds_us);
     this.#activity.draw(this.#history.points);
-    const absent = workload && hint("The node reports no workload: it is down, slow or of an older release.");
+    const absent = workload && hint("The node reports no workload: it is down or slow.");
     patch(this.#tables, ...(workload?.nodes.length ? workloadTables(workload) : [absent]));
   }
 }

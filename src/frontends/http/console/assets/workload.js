@@ -45,7 +45,7 @@ export class WorkloadView {
     patch(this.#heading, "Workload ", workload && h("small", {}, totals(workload)));
     if (!workload) return patch(this.#content, unavailable(this.cluster.session));
     const missing = workload.missing_nodes.join(", ");
-    const warning = `No report from node ${missing}: down, slow or of an older release.`;
+    const warning = `No report from node ${missing}: down or slow.`;
     patch(
       this.#content,
       h("div", {}, missing && h("p", { class: "message warning" }, warning)),
