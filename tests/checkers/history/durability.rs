@@ -3,6 +3,7 @@
 //! Each key gets one value. If that is acknowledged, one overwrite or delete may follow.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use kv_core::key::Key;
 
@@ -14,9 +15,13 @@ pub enum Event {
         key: Key,
         write: WriteId,
         is_acknowledged: bool,
+        /// The positions of the keys in the same partition or shard.
+        neighborhood: RangeInclusive<u32>,
     },
     Deleted {
         key: Key,
+        /// The key's partition, or in a transactional bucket its hash slot.
+        position: u32,
         /// The number of stores that an acknowledgement stands for.
         quorum: usize,
         is_acknowledged: bool,
@@ -31,15 +36,12 @@ pub enum Event {
     },
     /// A replica of a shard had these writes before its disk returned to a snapshot.
     RolledBack(BTreeSet<WriteId>),
-    /// A lost or forgotten store is back, so its partitions and shards continue without an accepted loss.
-    StoreReturned,
+    /// The partitions and shards of these destroyed writes have a replica again, so they need no accepted loss.
+    ReplicasReturned(BTreeSet<WriteId>),
     /// Status has reported that a replica gave up its history.
     HistoryAbandoned,
     /// The operator has accepted the loss of the partitions and shards of these writes.
     LossAccepted(BTreeSet<WriteId>),
     /// A read of all replicas, after the recovery.
-    Read {
-        key: Key,
-        values: Vec<WriteId>,
-    },
+    Read { key: Key, values: Vec<WriteId> },
 }

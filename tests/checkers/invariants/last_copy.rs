@@ -9,8 +9,8 @@
 //! A copy that a node discarded or quarantined is no excuse, except one that an undeclared snapshot took after its
 //! return. A delete leaves nothing to search the disks for, so it must last only if the faults hit fewer stores than
 //! its quorum. A forced removal can leave fewer copies than that, which shows when a fault destroys the last copy of a
-//! later acknowledged write to the same bucket. An abandoned history can also lack a delete from before the snapshot's
-//! return.
+//! later acknowledged write to the same partition or shard. An abandoned history can also lack a delete from before the
+//! snapshot's return.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +48,9 @@ struct Writes {
     may_be_deleted: bool,
     /// Set by an acknowledged delete.
     delete_quorum: Option<usize>,
-    /// The puts to the key's bucket that were acknowledged after that delete.
+    /// The position of that delete.
+    position: u32,
+    /// The puts to the key's partition or shard that were acknowledged after that delete.
     later_puts: BTreeSet<WriteId>,
     /// Whether a store has returned to a snapshot since that delete.
     may_be_rolled_back: bool,
@@ -88,7 +90,7 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
     for (place, event) in timeline.history.events().iter().enumerate() {
         let What::Durability(event) = &event.what else { continue };
         match event {
-            Event::Put { key, write, is_acknowledged } => {
+            Event::Put { key, write, is_acknowledged, neighborhood } => {
                 let writes = keys.entry(key).or_default();
                 if *is_acknowledged {
                     writes.acknowledged = Some(writes.puts.len());
@@ -96,14 +98,16 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
                 writes.puts.push(*write);
                 writes.places.push(place);
                 for (other, deleted) in keys.iter_mut().filter(|_| *is_acknowledged) {
-                    if other.bucket == key.bucket && deleted.delete_quorum.is_some() {
+                    let is_neighbor = other.bucket == key.bucket && neighborhood.contains(&deleted.position);
+                    if is_neighbor && deleted.delete_quorum.is_some() {
                         deleted.later_puts.insert(*write);
                     }
                 }
             }
-            Event::Deleted { key, quorum, is_acknowledged } => {
+            Event::Deleted { key, position, quorum, is_acknowledged } => {
                 let writes = keys.entry(key).or_default();
                 writes.may_be_deleted = true;
+                writes.position = *position;
                 writes.delete_quorum = is_acknowledged.then_some(*quorum);
                 writes.places.push(place);
             }
@@ -118,7 +122,7 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
                     writes.may_be_rolled_back |= writes.may_be_deleted;
                 }
             }
-            Event::StoreReturned => losses.without_replicas.clear(),
+            Event::ReplicasReturned(writes) => losses.without_replicas.retain(|write| !writes.contains(write)),
             Event::HistoryAbandoned => losses.is_history_abandoned = true,
             Event::LossAccepted(writes) => losses.accepted.extend(writes),
             Event::Read { key, values } => {
@@ -139,7 +143,7 @@ mod tests {
     use super::*;
 
     fn put(write: u64, is_acknowledged: bool) -> Event {
-        Event::Put { key: Key::bare("k"), write: WriteId(write), is_acknowledged }
+        Event::Put { key: Key::bare("k"), write: WriteId(write), is_acknowledged, neighborhood: 0..=0 }
     }
 
     fn ids<Ids: FromIterator<WriteId>>(writes: &[u64]) -> Ids {
@@ -176,6 +180,8 @@ mod tests {
         assert!(passes(&[destroyed(&[1], &[])], &[]));
         assert!(!passes(&[destroyed(&[1], &[1])], &[]));
         assert!(passes(&[destroyed(&[1], &[1]), Event::LossAccepted(ids(&[1]))], &[]));
+        assert!(passes(&[destroyed(&[1], &[1]), Event::ReplicasReturned(ids(&[1]))], &[]));
+        assert!(!passes(&[destroyed(&[1, 2], &[1, 2]), Event::ReplicasReturned(ids(&[2]))], &[]));
         assert!(!passes(&[Event::RolledBack(ids(&[1]))], &[]));
         assert!(!passes(&[Event::HistoryAbandoned], &[]));
         assert!(passes(&[Event::RolledBack(ids(&[1])), Event::HistoryAbandoned], &[]));
@@ -183,11 +189,17 @@ mod tests {
 
     #[test]
     fn a_delete_outlasts_fewer_faults_than_its_quorum() {
-        let deleted = |quorum| Event::Deleted { key: Key::bare("k"), quorum, is_acknowledged: true };
+        let deleted = |quorum| Event::Deleted { key: Key::bare("k"), position: 0, quorum, is_acknowledged: true };
         assert!(!passes(&[deleted(2), destroyed(&[], &[])], &[1]));
         assert!(passes(&[deleted(1), destroyed(&[], &[])], &[1]));
-        let other = Event::Put { key: Key::bare("other"), write: WriteId(2), is_acknowledged: true };
-        assert!(passes(&[deleted(2), other.clone(), destroyed(&[2], &[])], &[1]));
-        assert!(!passes(&[other, deleted(2), destroyed(&[2], &[])], &[1]));
+        let other = |neighborhood| Event::Put {
+            key: Key::bare("other"),
+            write: WriteId(2),
+            is_acknowledged: true,
+            neighborhood,
+        };
+        assert!(passes(&[deleted(2), other(0..=9), destroyed(&[2], &[])], &[1]));
+        assert!(!passes(&[deleted(2), other(1..=9), destroyed(&[2], &[])], &[1]));
+        assert!(!passes(&[other(0..=9), deleted(2), destroyed(&[2], &[])], &[1]));
     }
 }

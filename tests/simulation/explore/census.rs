@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -30,6 +31,20 @@ type GroupId = [u8; 8];
 
 /// The length of `groups/`, a group's ID and an incarnation.
 const REPLICA_PREFIX_BYTES: usize = 23;
+
+enum Replicas {
+    Shard(GroupId),
+    Primaries(Vec<StoreId>),
+}
+
+impl Replicas {
+    fn are_on(&self, disks: &Contents) -> bool {
+        match self {
+            Replicas::Shard(group) => disks.groups.contains(group),
+            Replicas::Primaries(stores) => stores.iter().any(|store| disks.stores.contains(store)),
+        }
+    }
+}
 
 /// What some disks hold.
 #[derive(Default)]
@@ -75,6 +90,10 @@ impl Contents {
     }
 }
 
+fn ring_known_to(drive: &Drive) -> Option<Ring> {
+    recall_membership(&drive.cached_ring()?)?.ring().ok()
+}
+
 /// By the drive's last ring. Held shards take the place of those that serve.
 fn shards_known_to(drive: &Drive) -> ShardMap {
     let Some(ring) = drive.cached_ring().and_then(|content| recall_membership(&content)) else {
@@ -90,13 +109,15 @@ pub struct Census {
     machines: Vec<Arc<Machine>>,
     recorder: Arc<Recorder>,
     keys: RefCell<BTreeMap<WriteId, Key>>,
-    /// The stores whose copies no longer count, although their disks exist, each with the writes that it had then.
-    given_up: RefCell<BTreeMap<StoreId, BTreeSet<WriteId>>>,
+    /// The stores whose copies no longer count, although their disks exist, each with what it had then.
+    given_up: RefCell<BTreeMap<StoreId, Contents>>,
     has_rolled_back: Cell<bool>,
     /// By node, the writes in the last snapshot to which it has returned without a declaration.
     undeclared: RefCell<BTreeMap<usize, BTreeSet<WriteId>>>,
     /// By node, the writes that faults have removed from its disk. A snapshot also erases the evidence of such a fault.
     removed: RefCell<BTreeMap<usize, BTreeMap<WriteId, Option<GroupId>>>>,
+    /// The destroyed writes whose partition or shard has no replica, each with the replicas that it had.
+    without_replicas: RefCell<BTreeMap<WriteId, Replicas>>,
     /// By store and bucket, the most shards that its ring has had at a fault, since the last one that changed its disk.
     known_shards: RefCell<BTreeMap<StoreId, BTreeMap<String, usize>>>,
 }
@@ -112,6 +133,7 @@ impl Census {
             has_rolled_back: Cell::default(),
             undeclared: RefCell::default(),
             removed: RefCell::default(),
+            without_replicas: RefCell::default(),
             known_shards: RefCell::default(),
         }
     }
@@ -138,15 +160,13 @@ impl Census {
         let writes_of = |node: &usize| self.contents([self.machines[*node].data()]).writes;
         let before = Vec::from_iter(nodes.iter().map(writes_of));
         let mut lost = BTreeMap::from_iter(before.iter().flat_map(BTreeMap::clone));
-        let served = self.serving_groups();
-        let erased = &served.clone().unwrap_or_default() - &self.remaining().groups;
+        let served = self.serving_groups().unwrap_or_default();
         let result = fault();
         self.note_known_shards(nodes);
         let serving = self.serving_groups();
-        if serving != served {
-            // No ring knows the latest shards any more, so their predecessors serve without an accepted loss.
-            self.record(Event::StoreReturned);
-        }
+        // If no ring knows a shard any more, its predecessor serves without an accepted loss.
+        let forgotten = &served - serving.as_ref().unwrap_or(&served);
+        self.note_returned(|_, replicas| matches!(replicas, Replicas::Shard(group) if forgotten.contains(group)));
         for (node, mut removed) in nodes.iter().zip(before) {
             let kept = writes_of(node);
             removed.retain(|write, _| !kept.contains_key(write));
@@ -154,17 +174,36 @@ impl Census {
         }
         let left = self.remaining();
         // A snapshot or a cut journal can undo the deletion of a replica, and so bring back a shard that had none.
-        if !left.groups.is_disjoint(&erased) {
-            self.record(Event::StoreReturned);
-        }
+        self.note_returned(|_, replicas| replicas.are_on(&left));
         lost.retain(|write, _| !left.writes.contains_key(write));
         let writes = lost.keys().copied().collect();
-        lost.retain(|write, group| match group {
-            Some(group) => !left.groups.contains(group) && serving.as_ref().is_none_or(|known| known.contains(group)),
-            None => !self.may_have_primary(&self.keys.borrow()[write], &left.stores),
-        });
-        self.record(Event::Destroyed { stores: nodes.len(), writes, without_replicas: lost.into_keys().collect() });
+        let rings = self.possible_rings();
+        let mut without_replicas = BTreeSet::new();
+        for (write, group) in lost {
+            let key = &self.keys.borrow()[&write];
+            let replicas = match group {
+                Some(group) if left.groups.contains(&group) => continue,
+                Some(group) if serving.as_ref().is_some_and(|known| !known.contains(&group)) => continue,
+                Some(group) => Replicas::Shard(group),
+                None if rings.iter().any(|ring| self.may_have_primary(ring, key, &left)) => continue,
+                None => Replicas::Primaries(rings.iter().flat_map(|ring| self.primaries(ring, key)).collect()),
+            };
+            without_replicas.insert(write);
+            self.without_replicas.borrow_mut().insert(write, replicas);
+        }
+        self.record(Event::Destroyed { stores: nodes.len(), writes, without_replicas });
         result
+    }
+
+    /// Records the destroyed writes whose partition or shard has a replica again.
+    fn note_returned(&self, has_returned: impl Fn(&Key, &Replicas) -> bool) {
+        let keys = self.keys.borrow();
+        let mut without_replicas = self.without_replicas.borrow_mut();
+        let returned = without_replicas.extract_if(.., |write, replicas| has_returned(&keys[write], replicas));
+        let returned = BTreeSet::from_iter(returned.map(|(write, _)| write));
+        if !returned.is_empty() {
+            self.record(Event::ReplicasReturned(returned));
+        }
     }
 
     /// Restores a snapshot on each of the stopped `nodes`.
@@ -186,7 +225,14 @@ impl Census {
                     self.undeclared.borrow_mut().insert(*node, left.writes.keys().copied().collect());
                 }
                 if was_lost && machine.has_joined() {
-                    self.record(Event::StoreReturned);
+                    self.note_returned(|_, replicas| replicas.are_on(&left));
+                }
+                // The snapshot's ring may give a lost partition to the primaries that it had earlier.
+                if let Some(ring) = ring_known_to(&machine.data()) {
+                    let remaining = self.remaining();
+                    self.note_returned(|key, replicas| {
+                        matches!(replicas, Replicas::Primaries(_)) && self.may_have_primary(&ring, key, &remaining)
+                    });
                 }
                 lost.retain(|write, group| group.is_some() && !left.writes.contains_key(write));
                 let lost = BTreeSet::from_iter(lost.into_keys());
@@ -204,8 +250,8 @@ impl Census {
     /// The store's machine never returns, or an operator has declared its data lost.
     pub fn give_up(&self, store: StoreId) {
         let node = self.machines.iter().position(|machine| machine.data().store() == Some(store));
-        let writes = self.contents(node.map(|node| self.machines[node].data())).writes.into_keys().collect();
-        self.destroy(node.as_slice(), || self.given_up.borrow_mut().insert(store, writes));
+        let contents = self.contents(node.map(|node| self.machines[node].data()));
+        self.destroy(node.as_slice(), || self.given_up.borrow_mut().insert(store, contents));
     }
 
     /// A node that is cut off cannot know that its store was forgotten. Records the later writes that only it has.
@@ -214,7 +260,7 @@ impl Census {
             let drives = self.machines.iter().map(|machine| machine.data());
             let mut later = self.contents(drives.filter(|drive| drive.store() == Some(*store))).writes;
             let left = self.remaining();
-            later.retain(|write, _| !earlier.contains(write) && !left.writes.contains_key(write));
+            later.retain(|write, _| !earlier.writes.contains_key(write) && !left.writes.contains_key(write));
             let writes = later.into_keys().collect();
             self.record(Event::Destroyed { stores: 0, writes, without_replicas: BTreeSet::new() });
         }
@@ -238,8 +284,10 @@ impl Census {
     /// Call it with the healthy ring. A recovery of the coordination service from an older log can undo a `forget`, and
     /// the partitions and shards of that store have then kept a replica after all.
     pub fn note_returned_stores(&self, ring: &Ring) {
-        if ring.members().iter().any(|member| self.is_given_up(member.store)) {
-            self.record(Event::StoreReturned);
+        for member in ring.members() {
+            if let Some(contents) = self.given_up.borrow().get(&member.store) {
+                self.note_returned(|_, replicas| replicas.are_on(contents));
+            }
         }
     }
 
@@ -353,12 +401,41 @@ impl Census {
         self.given_up.borrow().contains_key(&store)
     }
 
-    fn may_have_primary(&self, key: &Key, stores: &BTreeSet<StoreId>) -> bool {
-        let ring = self.recorder.ring();
+    /// The newest ring. After a rollback, that of any disk may apply instead.
+    fn possible_rings(&self) -> Vec<Ring> {
+        let mut rings = vec![Ring::clone(&self.recorder.ring())];
+        if self.has_rolled_back.get() {
+            rings.extend(self.machines.iter().filter_map(|machine| ring_known_to(&machine.data())));
+        }
+        rings
+    }
+
+    fn primaries(&self, ring: &Ring, key: &Key) -> Vec<StoreId> {
         let slice = ring.slice(ring.partition_of(key));
-        let mut primaries = slice.owners.iter().take(self.bucket(key).n.unwrap_or(u8::MAX).into());
-        // After a rollback, the newest ring may no longer apply.
-        self.has_rolled_back.get() || slice.motion.is_some() || primaries.any(|store| stores.contains(store))
+        slice.owners.iter().copied().take(self.bucket(key).n.unwrap_or(u8::MAX).into()).collect()
+    }
+
+    fn may_have_primary(&self, ring: &Ring, key: &Key, disks: &Contents) -> bool {
+        ring.slice(ring.partition_of(key)).motion.is_some()
+            || Replicas::Primaries(self.primaries(ring, key)).are_on(disks)
+    }
+
+    /// The key's partition, or in a transactional bucket its hash slot.
+    pub fn position(&self, key: &Key) -> u32 {
+        if self.bucket(key).transactions {
+            hash_slot(&key.name).into()
+        } else {
+            self.recorder.ring().partition_of(key).0.into()
+        }
+    }
+
+    /// The [positions](Census::position) of the keys that share the key's partition or shard.
+    pub fn neighborhood(&self, key: &Key) -> RangeInclusive<u32> {
+        let position = self.position(key);
+        let latest = self.latest_shards();
+        let shards = latest.get(&*String::from_utf8_lossy(&key.bucket)).into_iter().flatten();
+        let mut ranges = shards.map(|shard| u32::from(shard.slots.first)..=u32::from(shard.slots.last));
+        ranges.find(|range| range.contains(&position)).unwrap_or(position..=position)
     }
 
     fn record(&self, event: Event) {

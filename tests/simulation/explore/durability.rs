@@ -127,7 +127,8 @@ impl Workload {
         if is_acknowledged {
             self.recorder.count("writes: acknowledged");
         }
-        self.recorder.record(What::Durability(Event::Put { key: key.clone(), write, is_acknowledged }));
+        let neighborhood = self.census.neighborhood(key);
+        self.recorder.record(What::Durability(Event::Put { key: key.clone(), write, is_acknowledged, neighborhood }));
     }
 
     async fn delete(&self, client: &Client, key: Key, context: Context) {
@@ -140,7 +141,8 @@ impl Workload {
             let remaining = self.recorder.ring().members().iter().filter(|member| member.weight > 0).count();
             quorum = quorum.min(remaining / 2 + 1);
         }
-        self.recorder.record(What::Durability(Event::Deleted { key, quorum, is_acknowledged }));
+        let position = self.census.position(&key);
+        self.recorder.record(What::Durability(Event::Deleted { key, position, quorum, is_acknowledged }));
     }
 
     pub async fn wait_until_writable(&self, client: &Client) -> Result<(), String> {
