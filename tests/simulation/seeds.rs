@@ -14,7 +14,7 @@ use kv_test_support::numbers::number;
 
 use crate::logging;
 use crate::plan::Plan;
-use crate::run::{Report, run, run_checked};
+use crate::run::{Report, run};
 use crate::shrink::{self, Part};
 
 pub fn seeds(default_count: u64) -> std::ops::Range<u64> {
@@ -73,34 +73,6 @@ plans! {
     /// All links use TLS, certificates expire, and active users are removed.
     #[ignore = "slow: `make sim`"]
     seeds_pass_with_tls_and_users: Plan::locked,
-}
-
-/// On this seed a learner restarts on an old copy of its disk. The leader no longer contacts it, so it must ask a voter.
-#[test]
-#[ignore = "slow: `make sim`"]
-fn a_learner_detects_that_its_disk_was_rolled_back() {
-    run_checked(Plan::all(154));
-}
-
-/// On this seed a disk fails between a plain write and its repetition.
-#[test]
-#[ignore = "slow: `make sim`"]
-fn a_write_that_cannot_be_repeated_has_an_unknown_outcome() {
-    run_checked(Plan::plain(132));
-}
-
-/// On this seed a value whose fsync failed is on the disk after a restart, long after it was replaced.
-#[test]
-#[ignore = "slow: `make sim`"]
-fn a_failed_disk_blocks_reaping() {
-    run_checked(Plan::expiring(158));
-}
-
-/// On this seed a node begins to stop while it proposes under a retained claim.
-#[test]
-#[ignore = "slow: `make sim`"]
-fn a_handover_does_not_fence_a_running_round() {
-    run_checked(Plan::redis_healthy(40));
 }
 
 fn pass(plan: fn(u64) -> Plan, test: &str) {

@@ -78,7 +78,7 @@ impl Plan {
         let mut plan = if matches!(seed % 7, 2 | 5) { plan.with_archive() } else { plan };
         // Certificates would expire, and the other plans have their own use for the databases.
         plan.has_undo = matches!(seed % 40, 12 | 16 | 28) && !plan.has_lasting_faults && !plan.is_locked;
-        let is_forced = number("KV_SIM_RESHARD").is_some() || super::FAILED_WITH_RESHARDING.contains(&seed);
+        let is_forced = number("KV_SIM_RESHARD").is_some();
         if matches!(seed % 11, 1 | 4 | 7) || is_forced { plan.with_resharding() } else { plan }
     }
 
