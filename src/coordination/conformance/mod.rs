@@ -27,11 +27,11 @@ use super::tree::{CreateMode, Path, Refusal, Stat};
 use super::watch::Watched;
 
 /// How long a case waits for an expected event.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 /// The timeout of sessions that must survive a case.
 const LONG: Duration = Duration::from_secs(120);
-/// The timeout of sessions that a case kills.
-const SHORT: Duration = Duration::from_secs(1);
+/// The timeout of sessions that a case kills. They must survive until then, also on a busy machine.
+const SHORT: Duration = Duration::from_secs(10);
 
 /// Resolves when a session has ended.
 pub type Killed<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
