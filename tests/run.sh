@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Builds and runs the quick tests, or with the argument `all` every test. Ends with one summary that names what failed
-# and what was skipped. `all build` only builds the programs and the integration tests.
+# Builds and runs the quick tests, or with the argument `all` every test. Ends with a summary that names what failed,
+# and counts what was skipped. `all build` only builds the programs and the integration tests.
 #
 # The tests of slow.txt run last, in an order that the commit's hash selects. If KV_TEST_SECONDS is set, no further one
 # starts once that time has passed, except within their first minute. KV_SKIPPED_SUITE is a pattern for test executables
-# to leave out.
+# to leave out. A test fails after KV_TEST_TIMEOUT seconds.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 
@@ -32,6 +32,8 @@ else
     )
 fi
 mapfile -t slow < <(grep -v '^#\|^$' tests/slow.txt)
+timeout=${KV_TEST_TIMEOUT:-600}
+skipped_list=${CARGO_TARGET_DIR:-target}/skipped-tests.txt
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT
 
@@ -62,9 +64,43 @@ mark_skipped() {
     done
 }
 
-# run DIRECTORY EXECUTABLE ARGUMENT...; with one thread the harness would split each result line.
+# Copies the output of the process with this ID, and ends it if one of its tests reaches the timeout. The test harness
+# has no timeout, but names each test that has run for a minute.
+enforce_timeout() {
+    local line part name status
+    local -A deadlines=()
+    while true; do
+        IFS= read -r -t 1 part
+        status=$?
+        line+=$part
+        if ((status == 0)); then
+            printf '%s\n' "$line"
+            if [[ $line =~ ^test\ (.+)\ has\ been\ running\ for\ over\ ([0-9]+)\ seconds ]]; then
+                deadlines[${BASH_REMATCH[1]}]=$((SECONDS + timeout - BASH_REMATCH[2]))
+            elif [[ $line =~ ^test\ (.+)\ \.\.\.\  ]]; then
+                unset 'deadlines[${BASH_REMATCH[1]}]'
+            fi
+            line=''
+        elif ((status <= 128)); then
+            return
+        fi
+        for name in "${!deadlines[@]}"; do
+            if ((SECONDS >= deadlines[$name])); then
+                echo "test $name ... FAILED: it has not ended within $timeout seconds"
+                kill -KILL "$1"
+                return
+            fi
+        done
+    done
+}
+
+# run DIRECTORY EXECUTABLE ARGUMENT...; with one thread the harness would split each result line, and name no slow test.
 run() {
-    (cd "$1" && "${@:2}" 2>&1 || echo "error: test failed: ${*:2:3}") | mark_skipped
+    {
+        exec 3< <(cd "$1" && exec "${@:2}" 2>&1)
+        enforce_timeout $! <&3
+        wait $! || echo "error: test failed: ${2##*/} ${3:0:60}"
+    } | mark_skipped
 }
 
 # Like `run`, without the slow tests.
@@ -80,11 +116,9 @@ run_others() {
         ((++running <= 3)) || wait -n
         run_regular "$directory" "$executable" --test-threads 2 >"$logs/${executable##*/}.output" &
     done
-    cargo test "${flags[@]}" --doc --no-fail-fast
-    local status=$?
+    run . cargo test "${flags[@]}" --doc --no-fail-fast -- --test-threads 2 </dev/null
     wait
     cat "$logs"/*.output
-    return $status
 }
 
 # Prints the name, the directory and the executable of each test that matches the given filters.
@@ -115,28 +149,27 @@ not_run() {
 }
 
 summarize() {
-    local modules
-    not_run >"$logs/not-run"
-    modules=$(sed 's/::[^:]*$//' "$logs/not-run" | sort -u | xargs | fold -sw 116 | sed 's/^/    /' | tr '\n' '|')
-    awk -v modules="$modules" -v not_run="$(wc -l <"$logs/not-run")" '
-        function add(heading, name) {
-            if (!(heading in names)) order[++headings] = heading
-            names[heading] = names[heading] "\n    " name
+    # shellcheck disable=SC2016 # the backticks are for the reader
+    not_run | sed 's/.*/test & ... ignored, not started; `make test ALL=1` starts every test/' >"$logs/not-run"
+    awk -v list="$skipped_list" '
+        function skip(name, reason) {
+            if (!count[reason]++) reasons[++reason_count] = reason
+            print name ": " reason >list
         }
-        /^test result: / { passed += $4; failed += $6; skipped += $8; next }
-        /^test .* \.\.\. FAILED/ { failures = failures "\n    " $2 }
-        /^error: (test|doctest) failed/ { failures = failures "\n  " $0 }
-        /^test .* \.\.\. ignored/ { name = $2; sub(/.* \.\.\. ignored,? ?/, ""); add("Skipped (" $0 "):", name) }
-        /^SKIPPED-PART / { name = $2; sub(/^[^ ]+ [^ ]+ /, ""); add("Ran without one check (" $0 "):", name) }
+        BEGIN { printf "" >list }
+        /^test .* \.\.\. ok/ { passed++ }
+        /^test .* \.\.\. FAILED/ { failed++; sub(/ \.\.\. FAILED/, ""); failures = failures "\n    " substr($0, 6) }
+        /^error: test failed/ { errors = errors "\n    " $0 }
+        /^test .* \.\.\. ignored/ { skipped++; name = $2; sub(/.* \.\.\. ignored,? ?/, ""); skip(name, $0) }
+        /^SKIPPED-PART / { name = $2; sub(/^[^ ]+ [^ ]+ /, ""); skip(name, "one check only: " $0) }
         END {
             print "\nSummary"
-            for (i = 1; i <= headings; i++) print order[i] names[order[i]]
-            gsub(/\|/, "\n", modules)
-            if (not_run) printf "Skipped (slow; `make test ALL=1` runs them): %d tests in\n%s", not_run, modules
-            if (failures) print "Failed:" failures
-            printf "%d passed, %d failed, %d skipped\n", passed, failed, skipped + not_run
-            exit failures != "" || !passed
-        }' "$logs"/*.log
+            if (reason_count) print "Skipped (" list " has the names):"
+            for (i = 1; i <= reason_count; i++) printf "%7d %s\n", count[reasons[i]], reasons[i]
+            if (failures errors) print "Failed:" failures errors
+            printf "%d passed, %d failed, %d skipped\n", passed, failed, skipped
+            exit failures errors != "" || !passed
+        }' "$logs"/*.log "$logs/not-run"
 }
 
 # The smaller executables use the other cores while the largest one compiles.
@@ -152,7 +185,7 @@ build --test end_to_end --test component --test simulation | grep /end_to_end- >
 others=$!
 run_regular . "$(cut -f 2 "$logs/end-to-end.built")" --test-threads 4 "${end_to_end_filters[@]}" |
     tee "$logs/end-to-end.log"
-wait $others || echo "error: test failed: the build or the doctests" >>"$logs/other.log"
+wait $others || echo "error: test failed: the build" >>"$logs/other.log"
 cat "$logs/other.log"
 [[ $mode != all ]] || run_slow | tee "$logs/slow.log"
 summarize

@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
 # Runs every simulation test with optimization, and ends with the names of those that failed. A process can run only one
 # simulation at a time (simulation/alone.rs), so each test gets its own. Arguments select tests as for `cargo test`, so
-# `--skip NAME` resumes an interrupted run.
+# `--skip NAME` resumes an interrupted run. KV_TEST_TIMEOUT has the seconds after which a test fails.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # run PROGRAM TEST
 run() {
     local output result=ok
-    output=$("$1" "$2" --exact --include-ignored --nocapture 2>&1) || result=FAILED
+    output=$(timeout --verbose "${KV_TEST_TIMEOUT:-7200}" "$1" "$2" --exact --include-ignored --nocapture 2>&1) ||
+        result=FAILED
     printf '%s\n== %s: %s, %d s\n' "$output" "$result" "$2" $SECONDS
 }
 export -f run

@@ -7,7 +7,9 @@ export KV_BIN
 cd "$(dirname "$0")"
 
 npm ci --silent --no-audit --no-fund
-npx biome ci --error-on-warnings --config-path biome.json ../../src/frontends/http/console/assets ./*.js ./*.json
+# The script of the Node.js clients is older than this check.
+git ls-files -- :/'*.'{js,mjs,ts,css} './*.json' ':/!tests/clients/redis_client.mjs' |
+    xargs npx biome ci --error-on-warnings --config-path biome.json
 npx tsc
 # Some tests measure time, so they run one at a time.
-node --test --test-concurrency 1 --test-reporter spec ./${2:-*.test.js}
+node --test --test-concurrency 1 --test-timeout 600000 --test-reporter spec "./${2:-*.test.js}"
