@@ -6,6 +6,7 @@ use super::request::is_mergeable;
 use super::{NodeState, RoutedRequest};
 use crate::bucket::BucketSettings;
 use crate::id::StoreId;
+use crate::impairment::Fitness;
 use crate::mutant;
 use crate::quorum::size::{QuorumSizes, read_sizes, write_sizes};
 use crate::request::{Failure, Operation, Request};
@@ -52,12 +53,17 @@ pub fn fits_zone(
 ) -> bool {
     let (Request { operation, options }, is_live) = (routed.request, node.live());
     let n = local.owners.len() as u8;
-    let unreliable = node.ranking().unreliable_among(route.owners(bucket.n.unwrap_or(u8::MAX)), &is_live);
+    let primaries = route.owners(bucket.n.unwrap_or(u8::MAX));
+    let unreliable = node.ranking().unreliable_among(primaries, &is_live);
     let live = local.owners.iter().filter(|store| is_live(**store) && !unreliable.contains(store)).count();
     // Fallbacks lack the key's data, so distant primaries are better than none.
     let has_data = live > 0 || !route.owners.iter().any(|store| is_live(*store));
     let fits = |sizes: Result<QuorumSizes, Failure>| {
-        sizes.is_ok_and(|sizes| !sizes.is_strict() && (live >= sizes.needed.into() || sizes.sloppy && has_data))
+        sizes.is_ok_and(|sizes| {
+            !sizes.is_strict()
+                && (live >= sizes.needed.into() || sizes.sloppy && has_data)
+                && !needs_slow_primary(node, primaries, local, sizes.needed)
+        })
     };
     let may_read = || fits(read_sizes(options, bucket, n));
     let fits_others = || local.others.is_empty() || write_sizes(options, bucket, local.others.len() as u8).is_ok();
@@ -73,6 +79,20 @@ pub fn fits_zone(
             }
             Operation::Merge { .. } => false,
         }
+}
+
+/// Whether a local quorum of `needed` would wait for a slow primary, although a majority of all `primaries` would not.
+fn needs_slow_primary(node: &impl NodeState, primaries: &[StoreId], local: &Route, needed: u8) -> bool {
+    let ranking = node.ranking();
+    if ranking.is_empty() {
+        return false;
+    }
+    let is_live = node.live();
+    let is_slow = |store: &StoreId| is_live(*store) && ranking.fitness(*store) == Fitness::Slow;
+    let is_prompt = |store: &&StoreId| is_live(**store) && ranking.fitness(**store) < Fitness::Slow;
+    local.owners.iter().any(is_slow)
+        && local.owners.iter().filter(is_prompt).count() < needed.into()
+        && 2 * primaries.iter().filter(is_prompt).count() > primaries.len()
 }
 
 /// Whether a primary in another zone orders the key's updates although it has a bad link to one on `local`. It does so

@@ -50,6 +50,24 @@ fn only_requests_without_exclusivity_fit_a_zone() {
             ("fallbacks are forbidden", &|(s, _)| (s.down, s.bucket.sloppy) = (vec![3], false), false),
             ("only another zone has the key", &|(s, _)| s.down = vec![1, 3], false),
             ("no zone has it", &|(s, _)| s.down = vec![1, 2, 3], true),
+            ("the quorum needs a slow primary", &|(s, _)| s.mark_slow(3), false),
+            (
+                "a smaller one does not",
+                &|(s, _)| {
+                    s.mark_slow(3);
+                    s.bucket.w = QuorumSize::Count(1)
+                },
+                true,
+            ),
+            (
+                "so does that of the cluster",
+                &|(s, _)| {
+                    s.mark_slow(3);
+                    s.down = vec![2]
+                },
+                true,
+            ),
+            ("the slow primary is in another zone", &|(s, _)| s.mark_slow(2), true),
         ],
     );
 }

@@ -47,14 +47,6 @@ impl Phase<'_> {
         }
     }
 
-    fn shares_local_quorums_with_majority(&self, node: NodeId) -> bool {
-        let ring = &self.client.ring().ring;
-        let Some(own) = ring.node(node) else { return false };
-        let mut near = ring.members().iter().filter(|member| member.zone == own.zone);
-        ring.members().iter().any(|member| member.zone != own.zone)
-            && near.any(|member| self.majority.contains(&member.node))
-    }
-
     fn impair(&self, machine: &Machine, rng: &mut StdRng) {
         let node = machine.config.node.id;
         let note = |name: &str| {
@@ -71,8 +63,7 @@ impl Phase<'_> {
                 self.vanished.borrow_mut().insert(node);
                 return note("Vanish");
             }
-            // A slow node still counts for the local quorums of its zone, which may have no other primary of a key.
-            2 if !self.shares_local_quorums_with_majority(node) => {
+            2 => {
                 machine.slow_disk(100);
                 note("SlowDisk");
             }
