@@ -56,8 +56,8 @@ run() {
     done
     make "${@:3}" </dev/null >"$log" 2>&1 || { echo "failed: see $log"; return; }
     # The summary of `make test` also lists the tests that belong to other steps.
-    skipped=$(grep -a 'SKIPPED\|^Skipped (' "$log" |
-        grep -cv '^Skipped (.*\(make \(sim\|explore\|chaos\)\|takes a minute\)')
+    skipped=$(sed -n '/SKIPPED/p; /^Skipped (/,/ passed, /{/^ /p}' "$log" |
+        grep -cv 'make \(sim\|explore\|chaos\)\|takes a minute')
     if ((skipped)); then echo "skipped in part: see $log"; else echo passed; fi
 }
 
