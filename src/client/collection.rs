@@ -178,8 +178,7 @@ impl Client {
         PutCollection { client: self, common: Common::new(key), contents, expires_ms: None, replaces: true }
     }
 
-    /// Like [`Client::put_collection`], but also takes a stream or a hash with field TTLs. Those need every node to
-    /// run release 0.1.3 or newer.
+    /// Like [`Client::put_collection`], but also takes a stream or a hash with field TTLs.
     pub fn put_typed<'c>(&'c self, key: impl AsRef<[u8]>, contents: &'c AnyContents) -> PutCollection<'c> {
         let contents = Elements::Typed(contents);
         PutCollection { client: self, common: Common::new(key), contents, expires_ms: None, replaces: true }

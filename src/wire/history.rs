@@ -1,4 +1,4 @@
-//! Reads the history of a shard: a physical snapshot, and then the batches that were applied after it. Since version 9.
+//! Reads the history of a shard: a physical snapshot, and then the batches that were applied after it.
 //!
 //! The pages are opaque to a client. An archive stores them, and a [`Position`], as they are.
 

@@ -1,4 +1,4 @@
-//! The search indexes of transactional buckets. Since version 8.
+//! The search indexes of transactional buckets.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};

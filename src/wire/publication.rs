@@ -1,4 +1,4 @@
-//! Pub/sub messages between nodes. Since version 6.
+//! Pub/sub messages between nodes.
 
 use bytes::Bytes;
 use kv_core::id::StoreId;

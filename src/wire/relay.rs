@@ -12,7 +12,7 @@ use super::handshake::{Hello, Role};
 /// Success, or why the node cannot be reached.
 pub type RelayAnswer = Result<(), String>;
 
-/// A [`Hello`] with an optional last field. Nodes before protocol version 4 refuse it if that field is present.
+/// A [`Hello`] with an optional last field.
 #[derive(Serialize, Deserialize)]
 pub struct RelayHello {
     magic: String,

@@ -1,4 +1,4 @@
-//! Gives a bucket with keys more shards. Since version 9.
+//! Gives a bucket with keys more shards.
 
 use kv_core::id::{Epoch, NodeId};
 use serde::{Deserialize, Serialize};

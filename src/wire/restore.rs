@@ -1,4 +1,4 @@
-//! Writes many keys of a backup (since version 6) or of an import (since version 10) with one request.
+//! Writes many keys of a backup or of an import (since version 10) with one request.
 
 use bytes::Bytes;
 use kv_core::key::Key;

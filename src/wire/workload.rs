@@ -1,4 +1,4 @@
-//! What the clients of a node are doing, for `kv-cli top` and the web console. Since version 5.
+//! What the clients of a node are doing, for `kv-cli top` and the web console.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -95,7 +95,7 @@ impl<'a> ServerCommands<'a> {
     }
 
     pub fn reply(&mut self, Call { command, words }: Call) -> CommandResult {
-        let refusal = CommandError::other("a script can call this command once every node runs release 0.1.4 or newer");
+        let refusal = CommandError::other("only a client's script can call this command");
         if let Some(reply) = self.inputs.ok_or(refusal)?.replies.get(&words) {
             return Ok(reply.clone());
         }

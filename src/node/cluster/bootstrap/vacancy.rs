@@ -75,7 +75,7 @@ pub(super) fn check_old_copy(Predecessor { store, node, .. }: &Predecessor, view
     match view.unconfirmed_stores().values().next() {
         Some(other) => Err(format!(
             "store {store} of node {node} was restored from an old copy, and is kept until node {other} has reported \
-             whether it needs repair, which requires KV 0.1.6. To replace it now, start the node with --new-disk"
+             whether it needs repair. To replace it now, start the node with --new-disk"
         )),
         None => Ok(()),
     }

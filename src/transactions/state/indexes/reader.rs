@@ -26,7 +26,7 @@ pub struct Description {
     pub usage: IndexUsage,
     /// A key that cannot be indexed, and the reason.
     pub failure: Option<(Bytes, Bytes)>,
-    /// Why the build does not advance. Release 0.1.6 cannot decode it.
+    /// Why the build does not advance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause: Option<Pause>,
 }
