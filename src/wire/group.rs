@@ -99,8 +99,3 @@ pub struct ShardMove {
     pub from: Vec<NodeId>,
     pub to: Vec<NodeId>,
 }
-
-/// Followed by a bucket, the name of the counter of its transactions that have used several hash slots.
-pub const CROSS_SLOT_COUNTER: &str = "cross_slot_transactions.";
-/// Likewise, of its transactions over several keys, if it is not transactional.
-pub const NON_ATOMIC_COUNTER: &str = "non_atomic_transactions.";

@@ -78,17 +78,3 @@ pub struct PausedIndex {
     pub bucket: String,
     pub name: String,
 }
-
-impl PausedIndex {
-    const COUNTER_PREFIX: &str = "paused_index.";
-
-    /// Its gauge in a [`StatsReport`](crate::report::StatsReport).
-    pub fn to_counter(&self) -> (String, u64) {
-        (format!("{}{}/{}", PausedIndex::COUNTER_PREFIX, self.bucket, self.name), 1)
-    }
-
-    pub fn from_counter(counter: &str) -> Option<PausedIndex> {
-        let (bucket, name) = counter.strip_prefix(PausedIndex::COUNTER_PREFIX)?.split_once('/')?;
-        Some(PausedIndex { bucket: bucket.into(), name: name.into() })
-    }
-}

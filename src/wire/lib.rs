@@ -14,8 +14,6 @@ pub mod change;
 pub mod chunk;
 pub mod client;
 pub mod collection;
-pub mod compat;
-pub mod copying;
 pub mod dial;
 pub mod exchange;
 pub mod frame;
@@ -50,7 +48,6 @@ pub mod tls;
 pub mod tree;
 pub mod workload;
 mod writer;
-pub mod zones;
 
 /// Makes an `async fn` return a boxed future, so that only its own crate compiles its body. Every crate that polls an
 /// unboxed future compiles it again. The body becomes an `async move` block, so it does not keep unused arguments.

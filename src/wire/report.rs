@@ -6,6 +6,7 @@ mod backup;
 mod cluster;
 mod hints;
 mod service;
+mod stats;
 mod tombstones;
 mod transfers;
 
@@ -24,6 +25,7 @@ use serde::{Deserialize, Serialize};
 pub use service::{
     KeeperRole, NookeeperReport, ParticipantReport, SESSIONS_SHOWN_MAX, ServiceReport, SessionReport, ZooKeeperReport,
 };
+pub use stats::{CopyProgress, FlatStats, LatencyReport, NO_PASSWORD_GAUGE, PANICS_COUNTER, StatsReport, ZoneLink};
 pub use tombstones::{ReapReport, TombstonesReport};
 pub use transfers::{DrainReport, TransferPhase, TransferReport, TransfersReport};
 
@@ -132,29 +134,6 @@ pub struct PeerReport {
     pub in_flight: u64,
     /// Why the link is down; if it is up, a clock skew warning.
     pub trouble: Option<String>,
-}
-
-/// The counter of [contained](kv_core::containment) panics in a [`StatsReport`].
-pub const PANICS_COUNTER: &str = "contained_panics";
-/// The gauge in a [`StatsReport`] that is 1 while the user `default` needs no password on that node.
-pub const NO_PASSWORD_GAUGE: &str = "default_user_without_password";
-
-/// A node's statistics since it started. Both lists have a fixed order.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub struct StatsReport {
-    pub node: Option<NodeId>,
-    /// Counters and gauges.
-    pub counters: Vec<(String, u64)>,
-    pub latencies: Vec<(String, LatencyReport)>,
-}
-
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub struct LatencyReport {
-    pub count: u64,
-    pub p50_us: u64,
-    pub p95_us: u64,
-    pub p99_us: u64,
-    pub max_us: u64,
 }
 
 /// A key's placement and the state of its replicas.

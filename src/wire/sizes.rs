@@ -9,9 +9,6 @@ use serde::{Deserialize, Serialize};
 /// More than can have a policy. Further buckets are left out.
 const BUCKETS_MAX: usize = 8192;
 
-/// A counter of a node's statistics, present while `buckets.NAME.keys` is an estimate.
-pub const UNCOUNTED_PARTITIONS: &str = "uncounted_partitions";
-
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SizeRequest {
     pub partitions: Vec<Partition>,

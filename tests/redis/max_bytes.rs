@@ -105,7 +105,7 @@ async fn a_full_bucket_refuses_what_redis_refuses() {
     }
     until("the statistics have the size", async || {
         let Ok(Inspection::Stats(stats)) = client.inspect(NodeId(GATEWAY), Inspect::Stats).await else { return None };
-        stats.counters.into_iter().find(|(name, bytes)| name == "buckets.db2.bytes" && (30_000..40_000).contains(bytes))
+        stats.bucket_sizes.into_iter().find(|(name, size)| name == "db2" && (30_000..40_000).contains(&size.bytes))
     })
     .await;
 }

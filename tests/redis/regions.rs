@@ -15,7 +15,6 @@ use kv_test_support::wait::{until, until_ok, until_true};
 use kv_testing::wan::{Conditions, Wan};
 use kv_wire::report::{Inspect, Inspection};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
-use kv_wire::zones::ZoneLink;
 
 const ZONES: [&str; 3] = ["east", "west", "south"];
 const ROUND_TRIP: Duration = Duration::from_millis(40);
@@ -47,7 +46,7 @@ impl Regions {
             until_ok("the node reports that of both other zones", async || {
                 let report = client.inspect(NodeId(*id), Inspect::Stats).await;
                 let Ok(Inspection::Stats(stats)) = report else { return Err(format!("{report:?}")) };
-                let links = ZoneLink::from_counters(&stats.counters);
+                let links = stats.zones;
                 if links.len() == 2 && links.iter().all(&holds) { Ok(()) } else { Err(format!("{links:?}")) }
             })
             .await;

@@ -13,7 +13,7 @@ use kv_test_support::moving::{change_that, ended};
 use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::programs::Release;
 use kv_test_support::wait::{until, until_true};
-use kv_wire::copying::CopyProgress;
+use kv_wire::report::CopyProgress;
 use kv_wire::report::{Inspect, Inspection};
 
 async fn write(nodes: &Nodes, w: u32, keys: Range<u64>, value_bytes: usize) {
@@ -39,7 +39,7 @@ async fn until_replicas_agree(client: &Client, keys: impl Iterator<Item = u64>) 
 
 async fn progress(client: &Client, id: u32) -> Option<CopyProgress> {
     let Inspection::Stats(report) = client.inspect(NodeId(id), Inspect::Stats).await.ok()? else { return None };
-    Some(CopyProgress::of(&report))
+    Some(report.copying)
 }
 
 /// The first estimate that `kv-cli cluster watch` prints.

@@ -4,7 +4,7 @@ use actix_web::http::header::ACCEPT;
 use actix_web::{HttpRequest, HttpResponse, web};
 use kv_core::access::{Need, Right};
 use kv_node::NodeHandle;
-use kv_wire::report::{Inspect, Inspection, StatsReport, StatusReport};
+use kv_wire::report::{FlatStats, Inspect, Inspection, StatusReport};
 use serde_json::{Map, Value, json};
 
 use super::backend::Backend;
@@ -40,14 +40,14 @@ pub async fn stats(
     let (Inspection::Stats(stats), Inspection::Status(status)) = (stats, status) else {
         return Err(HttpError::stopping());
     };
-    let fields = Value::Object(fields(stats, &status, node.ring.load().ring.partitions()));
+    let fields = Value::Object(fields(stats.into(), &status, node.ring.load().ring.partitions()));
     Ok(match accepts.starts_with("text/plain") {
         true => HttpResponse::Ok().content_type("text/plain").body(format!("{fields:#}\n")),
         false => HttpResponse::Ok().json(fields),
     })
 }
 
-fn fields(stats: StatsReport, status: &StatusReport, partitions: u32) -> Map<String, Value> {
+fn fields(stats: FlatStats, status: &StatusReport, partitions: u32) -> Map<String, Value> {
     let name = |node| format!("node{node}");
     let others = |up: bool| status.peers.iter().filter(move |peer| peer.up || !up).map(|peer| name(peer.node));
     let members: Vec<String> = [name(status.node)].into_iter().chain(others(false)).collect();

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use kv_core::sync::lock;
-use kv_wire::copying::CopyProgress;
+use kv_wire::report::CopyProgress;
 
 /// The period over which the rate is measured.
 const WINDOW: Duration = Duration::from_secs(20);

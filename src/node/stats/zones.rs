@@ -9,7 +9,7 @@ use kv_core::hint::Backlogs;
 use kv_core::id::StoreId;
 use kv_core::ring::Ring;
 use kv_core::sync::lock;
-use kv_wire::zones::ZoneLink;
+use kv_wire::report::ZoneLink;
 
 #[derive(Debug, Default)]
 pub struct ZoneGauges(Mutex<BTreeMap<StoreId, Peer>>);

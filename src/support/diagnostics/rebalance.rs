@@ -1,7 +1,6 @@
 //! Estimates what a rebalance has left to copy, for `kv-cli cluster watch` and the web console.
 
 use kv_wire::change::StoreProgress;
-use kv_wire::copying::CopyProgress;
 use kv_wire::report::StatsReport;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -14,7 +13,8 @@ pub struct Remaining {
 /// `None` unless a node is copying. Keys are hashed evenly, so the first partitions give the size of the others.
 pub fn remaining(stores: &[StoreProgress], reports: &[StatsReport]) -> Option<Remaining> {
     let of_node = |report: &StatsReport| {
-        let (progress, own) = (CopyProgress::of(report), stores.iter().filter(|store| Some(store.node) == report.node));
+        let progress = report.copying;
+        let own = stores.iter().filter(|store| Some(store.node) == report.node);
         let partitions: u64 = own.map(|store| u64::from(store.arrived.1.saturating_sub(store.arrived.0))).sum();
         let incoming = (partitions * progress.partition_bytes).saturating_sub(progress.partial_bytes);
         let bytes = incoming + progress.snapshot_bytes_left;
@@ -30,6 +30,7 @@ pub fn remaining(stores: &[StoreProgress], reports: &[StatsReport]) -> Option<Re
 #[cfg(test)]
 mod tests {
     use kv_core::id::{NodeId, StoreId};
+    use kv_wire::report::CopyProgress;
 
     use super::*;
 
@@ -37,11 +38,7 @@ mod tests {
     fn partitions_and_snapshots_count_and_the_slowest_node_decides() {
         let stores =
             [StoreProgress { store: StoreId(4), node: NodeId(4), is_live: true, arrived: (6, 16), drained: (0, 0) }];
-        let report = |node, progress: CopyProgress| StatsReport {
-            node: Some(NodeId(node)),
-            counters: progress.into_counters().collect(),
-            latencies: vec![],
-        };
+        let report = |node, copying| StatsReport { node: Some(NodeId(node)), copying, ..StatsReport::default() };
         let idle = CopyProgress::default();
         let reports = [
             report(2, idle),

@@ -1,7 +1,7 @@
 //! How `kv-cli` and the web console describe a resharding, and when they suggest one.
 
 use kv_core::shard::SHARDS_MAX;
-use kv_wire::group::{CROSS_SLOT_COUNTER, ShardReport};
+use kv_wire::group::ShardReport;
 use kv_wire::report::StatsReport;
 use kv_wire::resharding::{ReshardPhase, ReshardReport};
 
@@ -77,9 +77,7 @@ pub fn suggest(all: &[ShardReport], running: &[ReshardReport], stats: &[StatsRep
     let suggest = |shards: &[ShardReport]| {
         let cause = growth_cause(shards)?;
         let name = &shards[0].group.bucket;
-        let counter = format!("{CROSS_SLOT_COUNTER}{name}");
-        let spans_slots =
-            stats.iter().flat_map(|node| &node.counters).any(|(own, count)| *own == counter && *count > 0);
+        let spans_slots = stats.iter().any(|node| node.cross_slot.get(name).is_some_and(|count| *count > 0));
         if spans_slots || running.iter().any(|report| report.bucket == *name) {
             return None;
         }
@@ -117,8 +115,7 @@ mod tests {
             commands_per_s: 0,
             group: GroupReport { bucket: "db1".into(), bytes: gib << 30, ..GroupReport::default() },
         };
-        let node =
-            StatsReport { counters: vec![(format!("{CROSS_SLOT_COUNTER}db1"), cross_slot)], ..Default::default() };
+        let node = StatsReport { cross_slot: [("db1".into(), cross_slot)].into(), ..Default::default() };
         let advice = suggest(&Vec::from_iter(sizes_gib.iter().map(shard)), &[], &vec![node; 3], "");
         advice.into_iter().flat_map(|advice| advice.commands).collect()
     }

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_core::ring::Ring;
-use kv_wire::report::StatsReport;
-use kv_wire::zones::ZoneLink;
+use kv_wire::report::{StatsReport, ZoneLink};
 use serde::Serialize;
 
 /// The zone of a node whose configuration names none.
@@ -30,7 +29,7 @@ pub fn has_zones(ring: &Ring) -> bool {
 pub fn pairs(ring: &Ring, reports: &[StatsReport]) -> Vec<ZonePair> {
     combine(reports.iter().filter_map(|report| {
         let member = ring.members().iter().find(|member| Some(member.node) == report.node)?;
-        Some((&*member.zone, ZoneLink::from_counters(&report.counters)))
+        Some((&*member.zone, report.zones.clone()))
     }))
 }
 
@@ -54,14 +53,12 @@ mod tests {
 
     #[test]
     fn a_pair_has_the_worst_figures_of_its_nodes() {
-        let links = |counters: &[(&str, u64)]| {
-            ZoneLink::from_counters(&Vec::from_iter(counters.iter().map(|(name, value)| (name.to_string(), *value))))
-        };
+        let links = |zone: &str, round_trip_us, lag_ms| vec![ZoneLink { zone: zone.into(), round_trip_us, lag_ms }];
         let pairs = combine([
-            ("us", links(&[("zones.eu.lag_ms", 7000)])),
-            ("eu", links(&[("zones.us.round_trip_us", 82_000), ("zones.us.lag_ms", 40)])),
-            ("eu", links(&[("zones.us.lag_ms", 900)])),
-            ("eu", links(&[("zones.us.round_trip_us", 80_000), ("zones.us.lag_ms", 0)])),
+            ("us", links("eu", None, 7000)),
+            ("eu", links("us", Some(82_000), 40)),
+            ("eu", links("us", None, 900)),
+            ("eu", links("us", Some(80_000), 0)),
         ]);
         let shown = Vec::from_iter(pairs.iter().map(|pair| (&*pair.from, &*pair.to, pair.round_trip_us, pair.lag_ms)));
         assert_eq!(shown, [("eu", "us", Some(82_000), 900), ("us", "eu", None, 7000)]);

@@ -39,9 +39,9 @@ pub fn failure_reason(response: &Result<Inspection, ClientError>) -> String {
 /// The reports of the buckets whose leader answers, by name.
 pub async fn from_leaders(client: &Client) -> Result<BTreeMap<String, GroupReport>, ClientError> {
     let mut groups = BTreeMap::<String, GroupReport>::new();
-    for (member, response) in ask_all(client, Inspect::Stats).await? {
+    for (_, response) in ask_all(client, Inspect::Stats).await? {
         let Ok(Inspection::Stats(stats)) = response else { continue };
-        for report in GroupReport::from_counters(member.node, &stats.counters) {
+        for report in stats.groups {
             // A deposed leader may still report an earlier term.
             if groups.get(&report.bucket).is_none_or(|known| known.term <= report.term) {
                 groups.insert(report.bucket.clone(), report);

@@ -15,7 +15,6 @@ use kv_coordination::registry::ClusterRecord;
 use kv_core::bucket::BucketMap;
 use kv_wire::history::{ORDINARY_FLUSH, OrdinaryFlush};
 use kv_wire::report::{Inspect, Inspection};
-use kv_wire::sizes::UNCOUNTED_PARTITIONS;
 use kv_wire::tree::{FUNCTIONS, TreeAnswer, TreeRequest};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -178,9 +177,8 @@ async fn find_ordinary_keys(session: &Session, is_patient: bool) -> OrdinaryKeys
         }
         let report = timeout(interval / 2, session.source.client.inspect_any(Inspect::Stats)).await;
         let Ok(Ok(Inspection::Stats(report))) = report else { continue };
-        let names = report.counters.iter().filter_map(|(name, _)| name.strip_prefix("buckets.")?.strip_suffix(".keys"));
-        found.buckets = names.take(ORDINARY_BUCKETS_MAX).map(String::from).collect();
-        if report.counters.iter().all(|(name, _)| name != UNCOUNTED_PARTITIONS) {
+        found.buckets = report.bucket_sizes.into_iter().take(ORDINARY_BUCKETS_MAX).map(|(name, _)| name).collect();
+        if report.uncounted_partitions == 0 {
             found.is_complete = found.buckets.len() < ORDINARY_BUCKETS_MAX;
             break;
         }

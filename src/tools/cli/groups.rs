@@ -7,7 +7,7 @@ use kv_cli_runtime::{CliError, Name, count};
 use kv_client::{Client, ClientError};
 use kv_diagnostics::groups::{advise, outliers, shards_of};
 use kv_wire::client::{ClientRequest, ClientResponse};
-use kv_wire::group::{GroupReport, NON_ATOMIC_COUNTER, ShardReport};
+use kv_wire::group::{GroupReport, ShardReport};
 use kv_wire::report::StatsReport;
 
 use crate::output::Output;
@@ -64,10 +64,8 @@ pub fn print(groups: &[GroupReport], all_shards: &[ShardReport], are_all_up: boo
 /// The transactions over several keys in each bucket that is not transactional, since the nodes started.
 pub fn non_atomic(stats: &[StatsReport]) -> BTreeMap<&str, u64> {
     let mut counts = BTreeMap::new();
-    for (name, number) in stats.iter().flat_map(|report| &report.counters) {
-        if let Some(bucket) = name.strip_prefix(NON_ATOMIC_COUNTER) {
-            *counts.entry(bucket).or_default() += number;
-        }
+    for (bucket, number) in stats.iter().flat_map(|report| &report.non_atomic) {
+        *counts.entry(bucket.as_str()).or_default() += number;
     }
     counts
 }

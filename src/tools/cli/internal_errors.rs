@@ -17,10 +17,9 @@ pub struct InternalErrors {
 
 /// Of the nodes that have any.
 pub fn find(stats: &[StatsReport]) -> Vec<InternalErrors> {
-    let of_node = |StatsReport { node, counters, .. }: &StatsReport| {
-        let contained_panics = counters.iter().find(|(name, _)| name == PANICS_COUNTER).map_or(0, |(_, count)| *count);
-        let paused_indexes = counters.iter().filter_map(|(name, _)| PausedIndex::from_counter(name)).collect();
-        Some(InternalErrors { node: (*node)?, contained_panics, paused_indexes })
+    let of_node = |report: &StatsReport| {
+        let contained_panics = report.value(PANICS_COUNTER).unwrap_or(0);
+        Some(InternalErrors { node: report.node?, contained_panics, paused_indexes: report.paused_indexes.clone() })
     };
     let all = stats.iter().filter_map(of_node);
     all.filter(|errors| errors.contained_panics > 0 || !errors.paused_indexes.is_empty()).collect()

@@ -8,7 +8,7 @@ use kv_client::{Client, ClientError};
 use kv_core::recovery::Step;
 use kv_diagnostics::groups::{advise, name_shards, outliers};
 use kv_wire::client::{ClientRequest, ClientResponse};
-use kv_wire::group::{CROSS_SLOT_COUNTER, GroupReport, ShardMove, ShardReport};
+use kv_wire::group::{GroupReport, ShardMove, ShardReport};
 use kv_wire::report::{Inspect, Inspection};
 use kv_wire::resharding::ReshardCommand;
 use serde_json::json;
@@ -130,14 +130,12 @@ impl Shards {
 
 /// Also returns whether all nodes have answered.
 async fn count_cross_slot(client: &Client, bucket: &str) -> Result<(u64, bool), ClientError> {
-    let counter = format!("{CROSS_SLOT_COUNTER}{bucket}");
     let responses = ask_all(client, Inspect::Stats).await?;
     // Every replica has the bucket's count.
     let mut highest = 0;
     for (_, response) in &responses {
         if let Ok(Inspection::Stats(stats)) = response {
-            let count = stats.counters.iter().find(|(name, _)| *name == counter).map_or(0, |(_, count)| *count);
-            highest = highest.max(count);
+            highest = highest.max(stats.cross_slot.get(bucket).copied().unwrap_or(0));
         }
     }
     Ok((highest, responses.iter().all(|(_, response)| response.is_ok())))

@@ -3,7 +3,7 @@
 use clap::Args;
 use kv_admin::members::{ask_all, failure_reason};
 use kv_cli_runtime::{CliError, Exit, note};
-use kv_wire::report::{Inspect, Inspection, StatsReport};
+use kv_wire::report::{FlatStats, Inspect, Inspection};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
@@ -25,10 +25,10 @@ pub struct Stats {}
 impl Stats {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let client = connection.connect(None).await?;
-        let mut columns: Vec<(String, StatsReport)> = Vec::new();
+        let mut columns: Vec<(String, FlatStats)> = Vec::new();
         for (member, response) in ask_all(&client, Inspect::Stats).await? {
             match response {
-                Ok(Inspection::Stats(stats)) => columns.push((format!("node {}", member.node), stats)),
+                Ok(Inspection::Stats(stats)) => columns.push((format!("node {}", member.node), stats.into())),
                 other => note(format_args!("note: node {} did not respond: {}", member.node, failure_reason(&other))),
             }
         }
@@ -53,8 +53,8 @@ impl Stats {
 /// Builds a table with a row per metric and a column per node.
 fn side_by_side<T>(
     heading: &str,
-    columns: &[(String, StatsReport)],
-    named: impl Fn(&StatsReport) -> &Vec<(String, T)>,
+    columns: &[(String, FlatStats)],
+    named: impl Fn(&FlatStats) -> &Vec<(String, T)>,
     shown: impl Fn(&T) -> String,
 ) -> Table {
     let mut names: Vec<&String> = Vec::new();
@@ -65,7 +65,7 @@ fn side_by_side<T>(
     }
     let mut table = Table::new([heading].into_iter().chain(columns.iter().map(|(node, _)| node.as_str())));
     for name in names {
-        let cell = |(_, stats): &(String, StatsReport)| {
+        let cell = |(_, stats): &(String, FlatStats)| {
             named(stats).iter().find(|(n, _)| n == name).map_or("-".into(), |(_, value)| shown(value))
         };
         table.row([name.clone()].into_iter().chain(columns.iter().map(cell)));
@@ -79,9 +79,9 @@ mod tests {
 
     #[test]
     fn nodes_that_lack_a_counter_show_a_dash() {
-        let stats = |counters: &[(&str, u64)]| StatsReport {
+        let stats = |counters: &[(&str, u64)]| FlatStats {
             counters: counters.iter().map(|(name, n)| (name.to_string(), *n)).collect(),
-            ..StatsReport::default()
+            ..FlatStats::default()
         };
         let columns = [("a".to_string(), stats(&[("x", 1)])), ("b".to_string(), stats(&[("x", 2), ("y", 30)]))];
         let table = side_by_side("COUNTER", &columns, |stats| &stats.counters, u64::to_string);

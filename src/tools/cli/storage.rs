@@ -27,7 +27,7 @@ pub struct StorageStatus {
 impl StorageStatus {
     /// `None` for a node without a memory budget, such as one of release 0.1.3.
     fn of(report: &StatsReport) -> Option<StorageStatus> {
-        let value = |wanted: &str| report.counters.iter().find(|(name, _)| name == wanted).map(|(_, value)| *value);
+        let value = |name| report.value(name);
         Some(StorageStatus {
             node: report.node?,
             memory_used_bytes: value("memory_used_bytes")?,
@@ -93,7 +93,7 @@ mod tests {
         let report = |values: &[u64]| StatsReport {
             node: Some(NodeId(2)),
             counters: names.split(' ').map(String::from).zip(values.iter().copied()).collect(),
-            latencies: vec![],
+            ..StatsReport::default()
         };
         assert!(StorageStatus::of(&report(&[])).is_none());
         let status = StorageStatus::of(&report(&[300 << 20, 512 << 20, 7, 0, 40])).unwrap();

@@ -11,7 +11,6 @@ use std::time::Duration;
 use clap::Args;
 use kv_testing::wan::{Conditions, Wan};
 use kv_wire::report::{Inspect, Inspection};
-use kv_wire::zones::ZoneLink;
 use tokio::time::{Instant, sleep};
 
 use self::outcome::{Contention, Outcome, Partition};
@@ -125,7 +124,7 @@ async fn lag(nodes: &Nodes) -> Result<Duration, BenchError> {
     let (client, mut lag_ms) = (nodes.client().connect().await?, 0);
     for member in client.ring().ring.members() {
         if let Inspection::Stats(stats) = client.inspect(member.node, Inspect::Stats).await? {
-            lag_ms = ZoneLink::from_counters(&stats.counters).iter().map(|link| link.lag_ms).fold(lag_ms, u64::max);
+            lag_ms = stats.zones.iter().map(|link| link.lag_ms).fold(lag_ms, u64::max);
         }
     }
     Ok(Duration::from_millis(lag_ms))

@@ -37,6 +37,7 @@ impl State {
                     node: Some(self.id),
                     counters: vec![("requests".into(), self.requests.lock().unwrap().len() as u64)],
                     latencies: vec![("write".into(), latency)],
+                    ..StatsReport::default()
                 })
             }
             Inspect::Service => Inspection::Service { node: self.id, service: self.service().map(Box::new) },

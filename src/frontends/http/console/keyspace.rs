@@ -25,7 +25,8 @@ pub async fn buckets(backend: web::Data<Backend>, Authenticated(caller): Authent
     // This also checks the `watch` permission.
     let Inspection::Stats(stats) = node.show(&caller, Inspect::Stats).await? else { return Err(unexpected_answer()) };
     let (counts, groups) = tokio::join!(node.keyspace(RECENT), node.group_reports());
-    let (view, counters) = (node.ring.load(), BTreeMap::from_iter(stats.counters));
+    let view = node.ring.load();
+    let sizes = BTreeMap::from_iter(stats.bucket_sizes);
     let count_of = |name: &Bytes| Some(counts.as_ref()?.get(name).copied().unwrap_or_default());
 
     let always = [DEFAULT_BUCKET, view.buckets.database_zero().bucket()].map(String::from);
@@ -39,7 +40,7 @@ pub async fn buckets(backend: web::Data<Backend>, Authenticated(caller): Authent
         let (count, bytes) = match groups.iter().find(|group| group.bucket == *name) {
             Some(group) => (group.leader.and(count_of(name)), group.leader.map(|_| group.bytes)),
             None => {
-                let bytes = counters.get(&format!("buckets.{}.bytes", String::from_utf8_lossy(name))).copied();
+                let bytes = sizes.get(&*String::from_utf8_lossy(name)).map(|size| size.bytes);
                 let count = count_of(name);
                 (count, bytes.or(count.is_some_and(|count| count.keys == 0).then_some(0)))
             }

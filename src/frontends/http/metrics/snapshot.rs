@@ -13,8 +13,7 @@ use kv_node::clients::lister::keyspace::{self, Keyspace};
 use kv_node::groups::SearchUsage;
 use kv_node::stats::Stats;
 use kv_wire::group::GroupReport;
-use kv_wire::report::{ClusterReport, HintsReport, Inspect, Inspection, StatusReport};
-use kv_wire::zones::ZoneLink;
+use kv_wire::report::{ClusterReport, HintsReport, Inspect, Inspection, StatusReport, ZoneLink};
 
 use super::backups::PlaceMetrics;
 use crate::backend::Backend;
@@ -59,7 +58,7 @@ impl Snapshot {
         let mut zones = vec![];
         let shows_zones = has_zones(&node.ring.load().ring);
         if shows_zones && let Inspection::Stats(report) = show(Inspect::Stats).await? {
-            zones = ZoneLink::from_counters(&report.counters);
+            zones = report.zones;
         }
         match (show(Inspect::Status).await?, show(Inspect::Cluster).await?, show(Inspect::Hints).await?) {
             (Inspection::Status(status), Inspection::Cluster(cluster), Inspection::Hints(hints)) => {

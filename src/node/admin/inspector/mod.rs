@@ -18,11 +18,9 @@ use kv_core::ring::Member;
 use kv_storage::{self as storage, Engine};
 use kv_wire::message::{Examined, ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::report::{
-    AntiEntropyReport, HintsReport, Inspect, Inspection, LocateReport, PeerReport, RingReport, Role, StatsReport,
-    StatusReport, TransfersReport,
+    AntiEntropyReport, HintsReport, Inspect, Inspection, LocateReport, NO_PASSWORD_GAUGE, PANICS_COUNTER, PeerReport,
+    RingReport, Role, StatsReport, StatusReport, TransfersReport,
 };
-use kv_wire::report::{NO_PASSWORD_GAUGE, PANICS_COUNTER};
-use kv_wire::zones::ZoneLink;
 use tokio::sync::oneshot;
 
 use self::cluster::Facts;
@@ -285,17 +283,21 @@ impl InspectorParts {
         counters.push(("calls_bytes".into(), self.admission.bytes()));
         counters.push(("hints".into(), backlogs.targets().map(|(_, waiting)| waiting.keys).sum()));
         counters.push(("hint_bytes".into(), backlogs.bytes()));
-        let zones = self.stats.zones.links(&self.ring.load().ring, self.store, &backlogs, self.env.wall_ms());
-        counters.extend(zones.into_iter().flat_map(ZoneLink::into_counters));
         counters.extend(self.stats.gauges());
-        counters.extend(self.stats.copying.progress().into_counters());
         counters.push(("disk_bytes".into(), disk_bytes));
         counters.extend(self.stats.storage.metrics().into_iter().map(|metric| (metric.name.into(), metric.value)));
         let has_no_password = self.guard.is_default_open(&self.guard.current_users());
         counters.push((NO_PASSWORD_GAUGE.into(), has_no_password.into()));
         let left_s = self.config.node.tls.as_ref().and_then(|tls| tls.left_s());
         counters.extend(left_s.map(|left_s| ("certificate_days".into(), left_s.max(0) as u64 / 86_400)));
-        StatsReport { node: Some(self.config.node.id), counters, latencies: self.stats.latencies() }
+        StatsReport {
+            node: Some(self.config.node.id),
+            counters,
+            latencies: self.stats.latencies(),
+            zones: self.stats.zones.links(&self.ring.load().ring, self.store, &backlogs, self.env.wall_ms()),
+            copying: self.stats.copying.progress(),
+            ..StatsReport::default()
+        }
     }
 
     fn ring(&self) -> RingReport {

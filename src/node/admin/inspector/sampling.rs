@@ -122,7 +122,21 @@ impl NodeHandle {
 
     /// With the disk usage of the last sample.
     pub(crate) async fn own_stats(&self) -> Option<StatsReport> {
-        self.inner.inspector.send(TakeStats).await.ok()
+        let mut report = self.inner.inspector.send(TakeStats).await.ok()?;
+        self.add_transaction_stats(&mut report);
+        Some(report)
+    }
+
+    /// Adds what the inspector cannot see, as far as this node knows it without asking others.
+    pub(crate) fn add_transaction_stats(&self, report: &mut StatsReport) {
+        let Ok(groups) = self.redis.groups.get() else { return };
+        report.cross_slot = groups.cross_slot_counts();
+        report.paused_indexes = groups.paused_indexes();
+        for (bucket, count) in self.redis.non_atomic.counts() {
+            if !self.ring.load().buckets.is_transactional(&bucket) {
+                report.non_atomic.insert(bucket.escape_ascii().to_string(), count);
+            }
+        }
     }
 
     /// The counters of this node and of the peers that answer. The caller must have checked the `watch` permission.

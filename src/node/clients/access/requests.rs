@@ -17,8 +17,7 @@ use kv_core::listing::Cursor;
 use kv_core::request::{Failure, Operation, Request};
 use kv_wire::access::{AccessAnswer, AccessRequest, Login, UsersReport};
 use kv_wire::boxed;
-use kv_wire::group::{CROSS_SLOT_COUNTER, GroupReport, NON_ATOMIC_COUNTER, ShardReport, ShardRoute};
-use kv_wire::index::PausedIndex;
+use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::report::{Inspect, Inspection};
 use kv_wire::sample::Sample;
@@ -226,16 +225,9 @@ impl NodeHandle {
             hide_others(caller, &mut report.buckets);
         }
         if let (Inspection::Stats(report), Ok(groups)) = (&mut shown, self.redis.groups.get()) {
-            report.counters.extend(groups.own_totals().await.into_iter().flat_map(GroupReport::into_counters));
-            let cross_slot = groups.cross_slot_counts().into_iter();
-            report.counters.extend(cross_slot.map(|(bucket, count)| (format!("{CROSS_SLOT_COUNTER}{bucket}"), count)));
-            for (bucket, count) in self.redis.non_atomic.counts() {
-                if !self.ring.load().buckets.is_transactional(&bucket) {
-                    report.counters.push((format!("{NON_ATOMIC_COUNTER}{}", bucket.escape_ascii()), count));
-                }
-            }
-            report.counters.extend(groups.paused_indexes().iter().map(PausedIndex::to_counter));
-            report.counters.extend(self.size_counters().await);
+            self.add_transaction_stats(report);
+            report.groups = groups.own_totals().await;
+            self.add_bucket_sizes(report).await;
         }
         Ok(shown)
     }

@@ -16,7 +16,8 @@ use kv_core::sort::ColdSort;
 use kv_wire::boxed;
 use kv_wire::group::GroupReport;
 use kv_wire::peer::{PeerRequest, PeerResponse};
-use kv_wire::sizes::{BucketSizes, SizeRequest, UNCOUNTED_PARTITIONS};
+use kv_wire::report::StatsReport;
+use kv_wire::sizes::{BucketSize, BucketSizes, SizeRequest};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -122,8 +123,8 @@ impl NodeHandle {
         }
     }
 
-    /// `buckets.NAME.keys` and `buckets.NAME.bytes` of the largest buckets.
-    pub(crate) async fn size_counters(&self) -> Vec<(String, u64)> {
+    /// Adds the largest buckets.
+    pub(crate) async fn add_bucket_sizes(&self, report: &mut StatsReport) {
         let mut reported = self.inner.sizes.reported.lock().await;
         let (_, sizes) = match &mut *reported {
             Some(recent) if recent.0.elapsed() < RECENT => recent,
@@ -134,13 +135,12 @@ impl NodeHandle {
         };
         let (mut largest, partitions) = (Vec::from_iter(&sizes.buckets), self.ring.load().ring.partitions());
         largest.cold_sort_by_key(|(_, size)| Reverse(size.bytes));
-        let counters = largest.into_iter().take(REPORTED_BUCKETS_MAX).flat_map(|(bucket, size)| {
-            let bucket = String::from_utf8_lossy(bucket);
-            [("keys", size.keys), ("bytes", size.bytes)]
-                .map(|(name, count)| (format!("buckets.{bucket}.{name}"), sizes.estimate(count, partitions)))
-        });
-        let uncounted = partitions.saturating_sub(sizes.partitions);
-        counters.chain((uncounted > 0).then(|| (UNCOUNTED_PARTITIONS.into(), uncounted.into()))).collect()
+        for (bucket, size) in largest.into_iter().take(REPORTED_BUCKETS_MAX) {
+            let keys = sizes.estimate(size.keys, partitions);
+            let bytes = sizes.estimate(size.bytes, partitions);
+            report.bucket_sizes.push((String::from_utf8_lossy(bucket).into(), BucketSize { keys, bytes }));
+        }
+        report.uncounted_partitions = partitions.saturating_sub(sizes.partitions).into();
     }
 
     #[boxed]
