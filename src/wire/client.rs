@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kv_core::id::NodeId;
 use kv_core::impairment::{ImpairedNodes, Impairment};
-use kv_core::recovery::{BrokenLinks, Losses, Problem};
+use kv_core::recovery::{BrokenLinks, Losses, PendingStep};
 use kv_core::request::Failure;
 use kv_core::shard::SlotRange;
 use serde::{Deserialize, Serialize};
@@ -105,7 +105,7 @@ pub enum ClientResponse {
     ShardRoutes(ShardRoutes),
     Shards(Vec<ShardReport>),
     ShardMoves(Vec<ShardMove>),
-    Problems(Vec<Problem>),
+    Problems(Vec<PendingStep>),
     Losses(Losses),
     AvoidedNodes(Vec<NodeId>),
     BrokenLinks(BrokenLinks),

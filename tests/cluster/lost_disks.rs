@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kv_core::id::NodeId;
-use kv_core::recovery::{Problem, Step};
+use kv_core::recovery::{PendingStep, Step};
 use kv_test_support::cli::{assert_reports, cli, cli_json};
 use kv_test_support::files;
 use kv_test_support::nodes::{Nodes, TIMING};
@@ -58,7 +58,8 @@ impl Operator<'_> {
 
     fn next_step(&self) -> Result<Option<Step>, String> {
         let status = self.nodes.cluster.cli("cluster status")?;
-        let problems: Vec<Problem> = serde_json::from_value(status["recovery"].clone()).map_err(|e| e.to_string())?;
+        let problems: Vec<PendingStep> =
+            serde_json::from_value(status["recovery"].clone()).map_err(|e| e.to_string())?;
         let is_lost = |node: &NodeId| self.lost.contains(&node.0);
         let Some(first) = problems.first().cloned() else {
             return if self.lost.is_empty() { Ok(None) } else { Err("no problem".into()) };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Problem, Step, list};
+use super::{PendingStep, Step, list};
 use crate::id::NodeId;
 use crate::impairment::LinkFault;
 
@@ -46,7 +46,7 @@ impl BrokenLinks {
     }
 
     /// Puts the blocked links first, and removes the steps that take a running node for one that is down.
-    pub fn correct(&self, problems: &mut Vec<Problem>) {
+    pub fn correct(&self, problems: &mut Vec<PendingStep>) {
         problems.retain(|problem| match &problem.step {
             Step::Start { node } => !self.is_running(*node),
             Step::StartVoters { nodes, needed } => {
@@ -57,7 +57,7 @@ impl BrokenLinks {
         });
         let describe = |(from, to): (Vec<NodeId>, Vec<NodeId>)| {
             let summary = format!("N{} cannot connect to {}.", &name(&from)[1..], name(&to));
-            Problem::new(summary, Step::RepairNetwork { from, to })
+            PendingStep::new(summary, Step::RepairNetwork { from, to })
         };
         problems.splice(..0, group(self.blocked.clone()).into_iter().map(describe));
     }
@@ -115,7 +115,7 @@ mod tests {
             let mut links = BrokenLinks::default();
             links.add(NodeId(1), NodeId(2), fault);
             links.add(NodeId(1), NodeId(3), fault);
-            let down = |id: u32| Problem::new(id.to_string(), Step::Start { node: NodeId(id) });
+            let down = |id: u32| PendingStep::new(id.to_string(), Step::Start { node: NodeId(id) });
             let mut problems = vec![down(1), down(4)];
             links.correct(&mut problems);
             assert_eq!(Vec::from_iter(problems.iter().map(|problem| problem.summary.as_str())), expected);

@@ -25,7 +25,7 @@ pub use self::inventory::{Availability, Inventory, StoreFacts, StoreReport};
 pub use self::links::BrokenLinks;
 pub use self::losses::Losses;
 pub use self::problems::{Circumstances, DamageReport, problems};
-pub use self::step::{Problem, Step};
+pub use self::step::{PendingStep, Step};
 
 /// The first few items, and the number of the others.
 fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::elections::voters_of_deadlock;
-use super::{Availability, Copies, CopyState, ElectionReport, Losses, Problem, Step, StoreFacts, StoreReport, list};
+use super::{
+    Availability, Copies, CopyState, ElectionReport, Losses, PendingStep, Step, StoreFacts, StoreReport, list,
+};
 use crate::id::{NodeId, StoreId};
 use crate::shard::HeldShards;
 
@@ -43,7 +45,7 @@ pub struct DamageReport {
 }
 
 /// Empty if the cluster is healthy.
-pub fn problems(copies: &Copies, circumstances: &Circumstances) -> Vec<Problem> {
+pub fn problems(copies: &Copies, circumstances: &Circumstances) -> Vec<PendingStep> {
     if !circumstances.is_connected {
         return vec![of_coordination(copies, circumstances)];
     }
@@ -62,7 +64,7 @@ pub fn problems(copies: &Copies, circumstances: &Circumstances) -> Vec<Problem> 
                 if is_needed { snapshots.push(of_old_copy(node, problem)) } else { problems.push(problem) }
             }
             (None, Some(report)) if report.is_damaged => {
-                damaged.push(Problem::new(format!("Node {node} is rebuilding its damaged store."), Step::Wait));
+                damaged.push(PendingStep::new(format!("Node {node} is rebuilding its damaged store."), Step::Wait));
             }
             (None, _) => {}
         }
@@ -75,7 +77,7 @@ pub fn problems(copies: &Copies, circumstances: &Circumstances) -> Vec<Problem> 
     let has_damage = !damaged.is_empty();
     problems.extend(damaged);
     if !losses.is_empty() {
-        problems.push(Problem::new(format!("No healthy store has a whole copy of {losses}."), Step::AcceptLoss));
+        problems.push(PendingStep::new(format!("No healthy store has a whole copy of {losses}."), Step::AcceptLoss));
     }
     match of_progress(copies, circumstances) {
         Some(progress) => problems.push(progress),
@@ -84,22 +86,22 @@ pub fn problems(copies: &Copies, circumstances: &Circumstances) -> Vec<Problem> 
         None => problems.extend(of_missing_primaries(copies, circumstances)),
     }
     for (path, description) in &circumstances.past_losses {
-        problems.push(Problem::new(format!("{description}."), Step::Dismiss { path: path.clone() }));
+        problems.push(PendingStep::new(format!("{description}."), Step::Dismiss { path: path.clone() }));
     }
     problems
 }
 
-fn of_coordination(copies: &Copies, circumstances: &Circumstances) -> Problem {
+fn of_coordination(copies: &Copies, circumstances: &Circumstances) -> PendingStep {
     let are_changing = circumstances.are_voters_changing;
     let down = Vec::from_iter(copies.voters.iter().filter(|voter| !voter.is_up()).map(|voter| voter.node));
     let up = copies.voters.len() - down.len();
     let needed = (copies.voters.len() / 2 + 1).max(if are_changing { up + 1 } else { 0 });
     if up >= needed || down.is_empty() {
         let summary = "The queried node is not connected to the coordination service.";
-        return of_deadlock(copies, &circumstances.elections).unwrap_or(Problem::new(summary.into(), Step::Wait));
+        return of_deadlock(copies, &circumstances.elections).unwrap_or(PendingStep::new(summary.into(), Step::Wait));
     }
     let nodes = BTreeSet::from_iter(down).into_iter().collect();
-    Problem {
+    PendingStep {
         summary: "The coordination service lacks a majority of its voters.".into(),
         step: Step::StartVoters { nodes, needed: (needed - up) as u32 },
         if_lost: Some(Step::RecoverCoordination),
@@ -107,7 +109,7 @@ fn of_coordination(copies: &Copies, circumstances: &Circumstances) -> Problem {
 }
 
 /// A majority of the voters is running, which does not help if none of them can be elected.
-fn of_deadlock(copies: &Copies, reports: &[ElectionReport]) -> Option<Problem> {
+fn of_deadlock(copies: &Copies, reports: &[ElectionReport]) -> Option<PendingStep> {
     let mut voters = voters_of_deadlock(reports)?;
     voters.extend(copies.voters.iter().map(|voter| voter.store));
     let mut nodes = BTreeSet::new();
@@ -119,30 +121,34 @@ fn of_deadlock(copies: &Copies, reports: &[ElectionReport]) -> Option<Problem> {
     let summary = "The coordination service cannot elect a leader, because its running voters lack log entries that \
                    other nodes have.";
     if nodes.is_empty() {
-        return Some(Problem::new(summary.into(), Step::RecoverCoordination));
+        return Some(PendingStep::new(summary.into(), Step::RecoverCoordination));
     }
-    Some(Problem {
+    Some(PendingStep {
         summary: summary.into(),
         step: Step::StartVoters { nodes: nodes.into_iter().collect(), needed: 1 },
         if_lost: Some(Step::RecoverCoordination),
     })
 }
 
-fn of_down(store: StoreId, facts: &StoreFacts, losses: &Losses) -> Problem {
+fn of_down(store: StoreId, facts: &StoreFacts, losses: &Losses) -> PendingStep {
     let node = facts.node;
     let step = Step::Start { node };
     if !facts.is_departing {
-        return Problem { summary: format!("Node {node} is down."), step, if_lost: Some(Step::ReplaceDisk { node }) };
+        return PendingStep {
+            summary: format!("Node {node} is down."),
+            step,
+            if_lost: Some(Step::ReplaceDisk { node }),
+        };
     }
     let if_lost = if losses.stores.contains(&store) { Step::AcceptLoss } else { Step::Forget { node, store } };
     let summary = format!("Node {node} was removed, and its store may have data that the others lack.");
-    Problem { summary, step, if_lost: Some(if_lost) }
+    PendingStep { summary, step, if_lost: Some(if_lost) }
 }
 
 /// A damaged store that is not waiting needs no writes for its rebuild.
-fn of_disk(node: NodeId, report: &StoreReport, is_waiting: bool) -> Option<Problem> {
+fn of_disk(node: NodeId, report: &StoreReport, is_waiting: bool) -> Option<PendingStep> {
     let fault = report.disk_fault.as_ref().filter(|_| is_waiting || !report.is_damaged)?;
-    let mut problem = Problem::new(format!("Node {node} refuses writes: {fault}."), Step::RepairDisk { node });
+    let mut problem = PendingStep::new(format!("Node {node} refuses writes: {fault}."), Step::RepairDisk { node });
     if report.is_damaged {
         problem.summary += " If that outlasts a restart and no other step is left, its damaged store counts as lost.";
         problem.if_lost = Some(Step::ReplaceDisk { node });
@@ -150,13 +156,13 @@ fn of_disk(node: NodeId, report: &StoreReport, is_waiting: bool) -> Option<Probl
     Some(problem)
 }
 
-fn of_old_copy(node: NodeId, down: Problem) -> Problem {
+fn of_old_copy(node: NodeId, down: PendingStep) -> PendingStep {
     let summary =
         format!("Node {node} has quarantined an old copy of its store, which may have the last copy of writes.");
-    Problem { summary, step: Step::UseSnapshot { node }, ..down }
+    PendingStep { summary, step: Step::UseSnapshot { node }, ..down }
 }
 
-fn of_hold(copies: &Copies, bucket: &str, held: &HeldShards) -> Problem {
+fn of_hold(copies: &Copies, bucket: &str, held: &HeldShards) -> PendingStep {
     let witnesses = held.witnesses.iter().filter_map(|store| copies.inventory.stores.get(store));
     let nodes = BTreeSet::from_iter(witnesses.map(|facts| facts.node));
     let reporter = if nodes.is_empty() { "a former member".into() } else { format!("node {}", list(nodes)) };
@@ -171,31 +177,31 @@ fn of_hold(copies: &Copies, bucket: &str, held: &HeldShards) -> Problem {
         summary += &format!(" No replica of slots {} has reported them, so those may be lost.", list(unconfirmed));
     }
     let step = Step::AdoptShards { bucket: bucket.into() };
-    Problem { summary, step, if_lost: Some(Step::DiscardShards { bucket: bucket.into() }) }
+    PendingStep { summary, step, if_lost: Some(Step::DiscardShards { bucket: bucket.into() }) }
 }
 
-fn of_damage(node: NodeId, DamageReport { damage, obstacle, step }: &DamageReport) -> Problem {
+fn of_damage(node: NodeId, DamageReport { damage, obstacle, step }: &DamageReport) -> PendingStep {
     let summary = format!("Node {node} has a damaged store ({damage}). It cannot rebuild its store yet: {obstacle}.");
-    Problem::new(summary, step.clone().unwrap_or(Step::Wait))
+    PendingStep::new(summary, step.clone().unwrap_or(Step::Wait))
 }
 
-fn of_progress(copies: &Copies, circumstances: &Circumstances) -> Option<Problem> {
+fn of_progress(copies: &Copies, circumstances: &Circumstances) -> Option<PendingStep> {
     let mut nodes = copies.recovering_nodes();
     let of_shards = copies.sets.iter().filter(|set| !set.is_partition()).flat_map(|set| &set.replicas);
     nodes.extend(of_shards.filter(|replica| replica.state == CopyState::Damaged).map(|replica| replica.node));
     if !nodes.is_empty() {
-        return Some(Problem::new(format!("Data is being copied to node {}.", list(nodes)), Step::Wait));
+        return Some(PendingStep::new(format!("Data is being copied to node {}.", list(nodes)), Step::Wait));
     }
     if circumstances.is_rebalancing {
-        return Some(Problem::new("A rebalance is running.".into(), Step::Wait));
+        return Some(PendingStep::new("A rebalance is running.".into(), Step::Wait));
     }
     let mut stores = copies.inventory.stores.values();
     let node = stores.find(|facts| facts.report.as_ref().is_some_and(|report| report.has_leftovers))?.node;
-    Some(Problem::new(format!("Node {node} is handing off the keys of its former partitions."), Step::Wait))
+    Some(PendingStep::new(format!("Node {node} is handing off the keys of its former partitions."), Step::Wait))
 }
 
 /// A forced removal can leave fewer nodes than the replication factor, and write quorums may then be out of reach.
-fn of_missing_primaries(copies: &Copies, circumstances: &Circumstances) -> Option<Problem> {
+fn of_missing_primaries(copies: &Copies, circumstances: &Circumstances) -> Option<PendingStep> {
     let replication = circumstances.replication;
     let primaries = copies.inventory.partitions.iter().map(|slice| slice.owners.len()).min()? as u8;
     if primaries >= replication {
@@ -204,5 +210,5 @@ fn of_missing_primaries(copies: &Copies, circumstances: &Circumstances) -> Optio
     let summary =
         format!("Partitions have only {primaries} of {replication} primaries, because too few nodes have any.");
     let step = Step::JoinNodes { needed: replication - primaries, fallbacks: circumstances.fallbacks.clone() };
-    Some(Problem::new(summary, step))
+    Some(PendingStep::new(summary, step))
 }

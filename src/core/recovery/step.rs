@@ -4,18 +4,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, StoreId};
 
-/// Something that keeps the cluster from being healthy.
+/// Something that keeps the cluster from being healthy, and the step that ends it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Problem {
+pub struct PendingStep {
     pub summary: String,
     pub step: Step,
     /// Applies instead of `step` if the data that it needs is permanently lost, which only an operator knows.
     pub if_lost: Option<Step>,
 }
 
-impl Problem {
-    pub(super) fn new(summary: String, step: Step) -> Problem {
-        Problem { summary, step, if_lost: None }
+impl PendingStep {
+    pub(super) fn new(summary: String, step: Step) -> PendingStep {
+        PendingStep { summary, step, if_lost: None }
     }
 }
 

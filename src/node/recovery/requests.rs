@@ -6,7 +6,7 @@ use futures_util::future::join;
 use kv_coordination::api::Session;
 use kv_coordination::registry::losses::LossRecord;
 use kv_coordination::registry::{self, View, change, rebuild};
-use kv_core::recovery::{Circumstances, Losses, Problem, problems};
+use kv_core::recovery::{Circumstances, Losses, PendingStep, problems};
 use kv_core::request::Failure;
 use kv_core::ring::change::Standing;
 use kv_wire::boxed;
@@ -21,7 +21,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
 impl NodeHandle {
     /// The most urgent problem comes first.
     #[boxed]
-    pub async fn problems(&self) -> Vec<Problem> {
+    pub async fn pending_steps(&self) -> Vec<PendingStep> {
         let read = async { read_circumstances(&**self.gateway.shared_session().load_full()?).await.ok() };
         let mut problems = match timeout(STATUS_TIMEOUT.min(self.config.node.timing.request_timeout() / 2), read).await
         {

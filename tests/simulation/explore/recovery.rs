@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use kv::client::{Client, ClientError};
 use kv_checkers::history::What;
 use kv_core::id::{NodeId, Partition, StoreId};
-use kv_core::recovery::{Problem, Step};
+use kv_core::recovery::{PendingStep, Step};
 use kv_test_support::inspection::healthy_ring;
 use kv_test_support::lock::lock;
 use kv_wire::resharding::ReshardCommand;
@@ -67,7 +67,7 @@ pub const NEEDS_NEW_CLUSTER: &str = "not checked: a single damaged node needs a 
 struct Status {
     node: NodeId,
     client: Client,
-    problems: Vec<Problem>,
+    problems: Vec<PendingStep>,
 }
 
 impl Status {
@@ -230,7 +230,7 @@ impl Recovery {
     }
 
     /// Whether the data that the problem's first step needs is gone.
-    fn is_lost(&self, problem: &Problem, status: &Status) -> bool {
+    fn is_lost(&self, problem: &PendingStep, status: &Status) -> bool {
         match (&problem.step, &problem.if_lost) {
             (_, Some(Step::Forget { node, store })) => self.usable_store(*node) != Some(*store),
             (Step::AdoptShards { .. }, _) => self.discards_shards,

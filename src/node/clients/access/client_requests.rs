@@ -130,7 +130,7 @@ impl NodeHandle {
                     result.map(|()| ClientResponse::BucketDropped)
                 }
                 ClientRequest::Reshardings => Ok(ClientResponse::Reshardings(self.reshard_reports().await)),
-                ClientRequest::Problems => Ok(ClientResponse::Problems(self.problems().await)),
+                ClientRequest::Problems => Ok(ClientResponse::Problems(self.pending_steps().await)),
                 ClientRequest::Losses => self.losses().await.map(ClientResponse::Losses),
                 ClientRequest::AcceptLoss(losses) => {
                     let losses = self.accept_losses(losses).await?;
