@@ -31,7 +31,7 @@ fn live(session: u64, silent_ms: u64) -> Liveness {
     Liveness::Live { session, timeout_ms: Some(10_000), silent_ms: Some(silent_ms), epoch: None }
 }
 
-fn healthy() -> ClusterReport {
+pub fn healthy() -> ClusterReport {
     ClusterReport {
         cluster: "shop".into(),
         asked: NodeId(1),
@@ -139,6 +139,8 @@ async fn every_finding_says_what_to_type() {
     }
     let status = document(&cli(&cluster, &["cluster", "status", "--json"]).await);
     assert_eq!(status["findings"].as_array().unwrap().len(), count);
+    assert_eq!(status["problems"].as_array().unwrap().len(), count);
+    assert_eq!(status["problems"][0]["severity"], "critical");
     assert_eq!(
         (&status["epoch"], &status["findings"][0]),
         (&json!("0.5"), &json!({ "no_owner": { "partitions": 2 } }))

@@ -317,6 +317,7 @@ async fn wrong_use_is_exit_code_2() {
 #[tokio::test]
 async fn status_shows_nodes_that_are_up_and_down() {
     let cluster = FakeCluster::start(3, 3).await;
+    cluster.nodes[0].show_cluster(crate::client::cluster_status::healthy());
     cluster.nodes[2].stop();
     let status = cli(&cluster, &["status"]).await;
     assert_eq!(code(&status), 0);

@@ -100,7 +100,7 @@ async fn a_full_disk_makes_a_node_unready_only_if_the_others_accept_writes() {
     }
     for id in 1..=3 {
         nodes.http(id).until_answers(READY, 200, "nearly full").await;
-        nodes.http(id).until_answers(CLUSTER, 503, "node 3 refuses some writes").await;
+        nodes.http(id).until_answers(CLUSTER, 503, "Node 3 refuses writes").await;
     }
 }
 

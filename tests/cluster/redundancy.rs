@@ -9,7 +9,7 @@ use kv_test_support::moving::is_known;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::{until, until_ok};
-use serde_json::json;
+use serde_json::{Value, json};
 
 async fn add(nodes: &mut Nodes, count: usize) {
     for _ in 0..count {
@@ -57,8 +57,40 @@ async fn a_single_voter_that_the_operator_chose_stays_and_is_reported() {
     add(&mut nodes, 1).await;
     assert_reports(&nodes, "cluster watch", true, WARNING);
     assert!(cli(&nodes, "status").contains(WARNING));
-    assert!(nodes.http(2).get("/ui/api/nodes").await.text().contains(WARNING));
+    assert!(nodes.http(2).get("/ui/api/cluster").await.text().contains(WARNING));
     assert!(nodes.http(2).get("/health/cluster").await.text().contains("the loss of node 1"));
+}
+
+#[tokio::test]
+async fn status_the_console_and_the_metric_have_the_same_problems() {
+    let nodes = Nodes::start(3).await;
+    cli(&nodes, "bucket set db1 transactions=false");
+    nodes.connect_to(1, 1).await.expect("MULTI; INCR a; INCR b; EXEC", "[1, 1]").await;
+    let archive = json!({ "from_ms": 0, "until_ms": 1 });
+    let places = json!({ "places": { "/a": { "added_ms": 0, "pruning_failed": true, "archive": archive } } });
+    cli(&nodes, &format!("coord create --force /kv/backup-places {places}"));
+    let expected = [
+        ("warning", "The archive /a has recorded nothing"),
+        ("warning", "Old backups in /a could not be deleted"),
+        ("notice", "Bucket db1 ran 1 transaction"),
+    ];
+    let check = |report: Value| {
+        let problems = report["problems"].as_array().unwrap();
+        let mut pairs = problems.iter().zip(expected);
+        let are_alike = pairs.all(|(problem, (severity, start))| {
+            problem["severity"] == severity && problem["summary"].as_str().unwrap().starts_with(start)
+        });
+        if are_alike && problems.len() == expected.len() { Ok(()) } else { Err(report["problems"].to_string()) }
+    };
+    until_ok("status has them", async || check(cli_json(&nodes, "status"))).await;
+    // Only node 1 has counted the transaction.
+    let http = nodes.http(2);
+    until_ok("the console has them", async || check(http.get("/ui/api/cluster").await.json())).await;
+    http.until_answers("/metrics", 200, r#"kv_problems{severity="warning"} 2"#).await;
+    // Neither is a reason to avoid a node, and the probes must not name a place or a bucket.
+    for probe in ["/health/ready", "/health/cluster"] {
+        http.until_answers(probe, 200, r#""warnings":[]"#).await;
+    }
 }
 
 #[tokio::test]

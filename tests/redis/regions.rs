@@ -13,7 +13,7 @@ use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::resp::Redis;
 use kv_test_support::wait::{until, until_ok, until_true};
 use kv_testing::wan::{Conditions, Wan};
-use kv_wire::report::{Inspect, Inspection};
+use kv_wire::report::{Inspect, Inspection, ZoneLink};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 
 const ZONES: [&str; 3] = ["east", "west", "south"];

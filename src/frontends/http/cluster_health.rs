@@ -3,14 +3,18 @@
 use std::collections::BTreeSet;
 
 use kv_core::id::NodeId;
+use kv_core::impairment::ImpairedNodes;
+use kv_diagnostics::Severity;
 use kv_diagnostics::redundancy::single_points;
 use kv_node::NodeHandle;
 use kv_node::groups::GroupFault;
 use kv_node::runtime::env::{Moment, now};
 use kv_wire::report::ServiceReport;
+use kv_wire::sample::Sample;
 use tokio::sync::Mutex;
 
-use super::readiness::{CACHE_LIFETIME, Condition};
+use super::health::problems;
+use super::readiness::CACHE_LIFETIME;
 
 /// The probe is unauthenticated, so these texts name no bucket.
 #[derive(Clone, Default)]
@@ -27,7 +31,7 @@ pub struct Verdict {
 pub struct ClusterHealth(Mutex<Option<(Moment, Verdict)>>);
 
 impl ClusterHealth {
-    pub async fn verdict(&self, node: &NodeHandle, own: &Condition) -> Verdict {
+    pub async fn verdict(&self, node: &NodeHandle, own: Sample) -> Verdict {
         let mut cached = self.0.lock().await;
         let mut verdict = match &*cached {
             Some((at, verdict)) if at.elapsed() < CACHE_LIFETIME => verdict.clone(),
@@ -36,9 +40,22 @@ impl ClusterHealth {
                 cached.insert((now(), verdict)).1.clone()
             }
         };
-        verdict.troubles.extend(own.obstacles(&verdict.needed));
+        verdict.troubles.extend(obstacles(own, &verdict.needed));
         verdict
     }
+}
+
+/// Why stopping another node could make requests fail, as far as one node's state shows.
+fn obstacles(sample: Sample, needed: &BTreeSet<NodeId>) -> Vec<String> {
+    let node = sample.status.node;
+    let lost = sample.status.peers.iter().filter(|peer| !peer.up && needed.contains(&peer.node));
+    let mut obstacles = Vec::from_iter(lost.map(|peer| format!("node {node} cannot reach node {}", peer.node)));
+    for problem in problems::for_probe(sample, ImpairedNodes::new(), false) {
+        if problem.severity == Severity::Critical {
+            obstacles.push(problem.summary);
+        }
+    }
+    obstacles
 }
 
 async fn check(node: &NodeHandle) -> Verdict {
@@ -62,7 +79,7 @@ async fn check(node: &NodeHandle) -> Verdict {
         }
     }
     let up = BTreeSet::from_iter(samples.iter().map(|sample| sample.status.node).chain([node.config.node.id]));
-    troubles.extend(samples.iter().flat_map(|sample| Condition::of(sample, node).obstacles(&needed)));
+    troubles.extend(samples.into_iter().flat_map(|sample| obstacles(sample, &needed)));
     troubles.extend(needed.difference(&up).map(|node| format!("node {node} does not answer")));
     troubles.extend(faults.into_iter().map(|fault| match fault {
         GroupFault::NoLeader => "a transactional bucket has no leader".into(),

@@ -1,8 +1,12 @@
 //! Liveness and readiness probes, for supervisors and load balancers.
 
+mod outage;
+pub mod problems;
+
 use actix_web::http::header::RETRY_AFTER;
 use actix_web::{HttpResponse, web};
 use kv_node::NodeHandle;
+use kv_wire::sample::Sample;
 use serde_json::json;
 
 use super::backend::Backend;
@@ -24,19 +28,16 @@ pub async fn live(backend: web::Data<Backend>) -> HttpResponse {
 
 /// 200 if clients should use this node, with its faults as `warnings`; otherwise 503 with them as `troubles`.
 pub async fn ready(backend: web::Data<Backend>, readiness: web::Data<Readiness>) -> HttpResponse {
-    let (node, own) = match own_condition(&backend).await {
+    let (node, sample) = match own_sample(&backend).await {
         Ok(found) => found,
         Err(error) => return verdict(vec![error.reason().into()], vec![]),
     };
-    // This endpoint is unauthenticated, and the reason can contain file paths.
-    let why = own.read_only.as_deref();
-    let why = why.map(|why| if backend.is_open() { why } else { "run `kv-cli status` for the reason" });
+    let own = Condition::of(&sample, &node);
+    let mut impaired = node.impaired_nodes();
+    impaired.retain(|id, _| *id == sample.status.node);
     let mut faults = backend.certificate_problems();
-    if own.has_invalid_certificate && faults.is_empty() {
-        faults.push("invalid certificate".into());
-    }
-    faults.extend(why.map(|why| format!("some writes are refused: {why}")).into_iter().chain(own.link_faults()));
-    faults.extend(own.impairments());
+    faults.extend(problems::for_probe(sample, impaired, backend.is_open()).into_iter().map(|problem| problem.summary));
+    faults.extend(own.link_faults());
     let recovery = readiness.recovery(&node).await;
     if recovery != Recovery::Complete {
         faults.push("the node is copying its data from the other replicas".into());
@@ -52,20 +53,19 @@ pub async fn ready(backend: web::Data<Backend>, readiness: web::Data<Readiness>)
 
 /// 200 if this node and its peers are connected, up to date and healthy, so that a rolling restart may continue.
 pub async fn cluster(backend: web::Data<Backend>, readiness: web::Data<Readiness>) -> HttpResponse {
-    match own_condition(&backend).await {
+    match own_sample(&backend).await {
         Ok((node, own)) => {
-            let Verdict { troubles, warnings, .. } = readiness.cluster.verdict(&node, &own).await;
+            let Verdict { troubles, warnings, .. } = readiness.cluster.verdict(&node, own).await;
             verdict(troubles, warnings)
         }
         Err(error) => verdict(vec![error.reason().into()], vec![]),
     }
 }
 
-async fn own_condition(backend: &Backend) -> HttpResult<(NodeHandle, Condition)> {
+async fn own_sample(backend: &Backend) -> HttpResult<(NodeHandle, Sample)> {
     let node = backend.with_node(NodeHandle::clone)?;
     let sample = node.own_sample().await.ok_or_else(HttpError::stopping)?;
-    let condition = Condition::of(&sample, &node);
-    Ok((node, condition))
+    Ok((node, sample))
 }
 
 fn verdict(troubles: Vec<String>, warnings: Vec<String>) -> HttpResponse {

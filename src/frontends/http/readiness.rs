@@ -51,10 +51,10 @@ pub struct Condition {
     unreachable: BTreeSet<NodeId>,
     /// Whether it reaches too few nodes for the default quorums.
     is_cut_off: bool,
-    pub has_invalid_certificate: bool,
+    has_invalid_certificate: bool,
     /// The partitions for which it reaches no majority of the primaries.
     without_majority: usize,
-    pub read_only: Option<String>,
+    is_read_only: bool,
     impairment: Impairment,
     is_leased: bool,
     uptime_s: u64,
@@ -134,7 +134,7 @@ impl Condition {
                 < view.default_quorum(),
             has_invalid_certificate: sample.certificate_left_s.is_some_and(|left_s| left_s < 0),
             without_majority: view.ring.partitions_without_majority(is_reached),
-            read_only: status.read_only.clone(),
+            is_read_only: status.read_only.is_some(),
             impairment: impairment.unwrap_or_default(),
             is_leased: status.leased,
             uptime_s: status.uptime_s,
@@ -153,35 +153,18 @@ impl Condition {
     }
 
     fn has_fault(&self) -> bool {
-        self.rank() != Default::default() || self.read_only.is_some()
+        self.rank() != Default::default() || self.is_read_only
     }
 
     /// With fewer than `quorum` disks that accept writes, a write fails through every node.
     fn is_worse_than(&self, peers: &[Condition], quorum: usize) -> bool {
-        let writable = peers.iter().filter(|peer| peer.read_only.is_none() && peer.rank() == self.rank());
-        peers.iter().any(|peer| peer.rank() < self.rank()) || self.read_only.is_some() && writable.count() >= quorum
+        let writable = peers.iter().filter(|peer| !peer.is_read_only && peer.rank() == self.rank());
+        peers.iter().any(|peer| peer.rank() < self.rank()) || self.is_read_only && writable.count() >= quorum
     }
 
     /// Whether the nodes that could do better may be those that this one cannot ask. The `unreliable` ones are running.
     fn misses_majority(&self, peers: &[Condition], mut unreliable: impl Iterator<Item = NodeId>) -> bool {
         self.is_isolated() && (peers.is_empty() || unreliable.any(|node| peers.iter().all(|peer| peer.node != node)))
-    }
-
-    /// Why stopping another node could make requests fail, as far as this node's state shows.
-    pub fn obstacles(&self, needed: &BTreeSet<NodeId>) -> Vec<String> {
-        let lost = self.unreachable.intersection(needed).map(|peer| format!("cannot reach node {peer}"));
-        let others = [
-            (self.has_invalid_certificate, "has an invalid certificate"),
-            (self.read_only.is_some(), "refuses some writes"),
-            (!self.is_leased, "has no lease"),
-        ];
-        let others = others.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_string());
-        lost.chain(others).map(|text| format!("node {} {text}", self.node)).collect()
-    }
-
-    pub fn impairments(&self) -> impl Iterator<Item = String> {
-        let slow = self.impairment.slow.map(|slowness| format!("the node is slow: {slowness}"));
-        slow.into_iter().chain(self.impairment.cordoned.then(|| "the node is cordoned".into()))
     }
 
     /// Describes the missing links, if they matter to requests.
@@ -206,7 +189,7 @@ mod tests {
             is_cut_off: false,
             has_invalid_certificate: faults & 1 != 0,
             without_majority: faults & 2,
-            read_only: (faults & 4 != 0).then(String::new),
+            is_read_only: faults & 4 != 0,
             impairment: Impairment { cordoned: faults & 8 != 0, ..Impairment::default() },
             is_leased: true,
             uptime_s: 0,

@@ -1,9 +1,10 @@
-//! Recovery windows that have stopped.
+//! Recovery windows that have stopped, and backup places that are not pruned.
 
 use kv_coordination::registry::ArchiveReport;
 
-use crate::advice::Advice;
+use crate::Severity::Warning;
 use crate::advice::format::{quoted, uptime};
+use crate::{Facts, Problem};
 
 /// An archiver reports every few seconds, so this outlasts a failover or a restart.
 const AGE_S_MAX: u64 = 60;
@@ -14,19 +15,24 @@ pub fn has_stopped(archive: &ArchiveReport) -> bool {
     archive.age_s > if archive.window.from_ms.is_some() { AGE_S_MAX } else { FIRST_AGE_S_MAX }
 }
 
-/// `cluster` holds the connection options to repeat in suggested commands.
-pub fn advise(archives: &[ArchiveReport], cluster: &str) -> Vec<Advice> {
-    let advise = |archive: &ArchiveReport| {
+pub(crate) fn find(facts: &Facts, problems: &mut Vec<Problem>) {
+    let options = &facts.options;
+    for archive in facts.backups.archives(facts.now_ms).into_iter().filter(has_stopped) {
         let place = archive.place.escape_debug();
         let age = uptime(archive.age_s);
         let summary = match archive.window.from_ms {
             Some(_) => format!("The archive {place} has recorded nothing for {age}."),
             None => format!("The archive {place} has no recovery window after {age}."),
         };
-        let detail = "Recent writes cannot be restored from it. Start `kv-cli backup --follow` again, or read its log; \
+        let advice = "Recent writes cannot be restored from it. Start `kv-cli backup --follow` again, or read its log; \
                       a large new base can take this long. Only if the archiver is retired, run:";
-        let command = format!("kv-cli{cluster} backups {} --forget", quoted(&archive.place));
-        Advice { summary, details: vec![detail.into()], commands: vec![command] }
-    };
-    archives.iter().filter(|archive| has_stopped(archive)).map(advise).collect()
+        let command = format!("kv-cli{options} backups {} --forget", quoted(&archive.place));
+        problems.push(Problem::new(Warning, summary, advice).with_command(command));
+    }
+    for (place, _) in facts.backups.places.iter().filter(|(_, record)| record.pruning_failed) {
+        let summary = format!("Old backups in {} could not be deleted.", place.escape_debug());
+        let advice = "The place will fill up. Read the log of its backup schedule. To list its backups:";
+        let command = format!("kv-cli{options} backups {}", quoted(place));
+        problems.push(Problem::new(Warning, summary, advice).with_command(command));
+    }
 }

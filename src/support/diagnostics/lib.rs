@@ -1,12 +1,25 @@
-//! Turns the reports of nodes into problems and advice, so that `kv-cli status` and the web console say the same.
+//! The health model: one list of [`Problem`]s, each with a severity and advice.
+//!
+//! 1. A caller gathers the [`Facts`] that it can get. A node does so for its console, its metrics and its probes.
+//!    `kv-cli` does so itself, because it may reach nodes that cannot reach each other.
+//! 2. [`problems`] runs every rule on them. A rule finds nothing in facts that are missing.
+//! 3. The caller only displays the list.
+//!
+//! The crate does no I/O. It also has the calculations that `kv-cli` and the console share: [`rebalance`],
+//! [`workload`] and [`zones`].
 
 pub mod advice;
 pub mod archives;
 pub mod groups;
-pub mod impairments;
-pub mod internal_errors;
+mod health;
+mod impairments;
+pub mod nodes;
+mod problem;
 pub mod rebalance;
 pub mod redundancy;
 pub mod resharding;
 pub mod workload;
 pub mod zones;
+
+pub use self::health::{Facts, problems};
+pub use self::problem::{OutageRole, Problem, Severity};

@@ -12,10 +12,10 @@ use kv_wire::group::{GroupReport, ShardReport};
 use kv_wire::report::{RingReport, ServiceReport};
 use serde::Serialize;
 
-use crate::advice::Advice;
+use crate::Severity::Warning;
+use crate::advice::format::{join, name_buckets};
 use crate::groups::shards_of;
-
-const BUCKETS_NAMED_MAX: usize = 5;
+use crate::{Facts, Problem};
 
 type Nodes = BTreeSet<NodeId>;
 
@@ -34,6 +34,17 @@ pub struct SinglePoint {
     pub service: Service,
     pub buckets: Vec<String>,
     pub nodes: Nodes,
+}
+
+pub(crate) fn find(facts: &Facts, problems: &mut Vec<Problem>) {
+    problems.extend(of_cluster(facts).iter().map(|point| point.advise(&facts.options)));
+}
+
+/// The single points of failure among the nodes that answer.
+pub fn of_cluster(facts: &Facts) -> Vec<SinglePoint> {
+    let Some(ring) = &facts.ring else { return vec![] };
+    let service = facts.cluster.as_ref().and_then(|report| report.service.as_ref());
+    single_points(ring, service, &facts.groups, &facts.shards, &facts.answering_nodes())
 }
 
 /// The single points of failure among the nodes that are `up`. A cluster of one node reports none.
@@ -118,31 +129,18 @@ impl Needs {
 
 impl SinglePoint {
     /// `cluster` holds the connection options to repeat in suggested commands.
-    pub fn advise(&self, cluster: &str) -> Advice {
+    pub fn advise(&self, cluster: &str) -> Problem {
         const REPLICAS: &str =
             "It takes three replicas that are up to date, and quorums below n, to tolerate a failure.";
         const VOTERS: &str = "It takes three running voters to tolerate a failure; see `kv-cli cluster voters -h`.";
         let (service, detail) = match self.service {
             Service::Coordination => ("the coordination service".into(), VOTERS),
-            Service::Transactions => (format!("transactional {}", self.bucket_names()), REPLICAS),
-            Service::Quorums => (format!("quorum requests in {}", self.bucket_names()), REPLICAS),
+            Service::Transactions => (format!("transactional {}", name_buckets(&self.buckets)), REPLICAS),
+            Service::Quorums => (format!("quorum requests in {}", name_buckets(&self.buckets)), REPLICAS),
         };
-        let nodes = Vec::from_iter(self.nodes.iter().map(NodeId::to_string)).join(", ");
         let subject = if self.nodes.len() == 1 { "node" } else { "any one of nodes" };
-        Advice {
-            summary: format!("The loss of {subject} {nodes} can stop {service}."),
-            details: vec![detail.into()],
-            commands: vec![format!("kv-cli{cluster} cluster status")],
-        }
-    }
-
-    fn bucket_names(&self) -> String {
-        let (named, others) = self.buckets.split_at(self.buckets.len().min(BUCKETS_NAMED_MAX));
-        let names = Vec::from_iter(named.iter().map(|name| name.escape_debug().to_string())).join(", ");
-        match (named.len(), others.len()) {
-            (1, _) => format!("bucket {names}"),
-            (_, 0) => format!("buckets {names}"),
-            (_, more) => format!("buckets {names} and {more} more"),
-        }
+        let summary = format!("The loss of {subject} {} can stop {service}.", join(&self.nodes, ", "));
+        let command = format!("kv-cli{cluster} cluster status");
+        Problem::new(Warning, summary, detail).with_command(command).detail_of_outage()
     }
 }

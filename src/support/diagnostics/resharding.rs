@@ -5,13 +5,19 @@ use kv_wire::group::ShardReport;
 use kv_wire::report::StatsReport;
 use kv_wire::resharding::{ReshardPhase, ReshardReport};
 
-use crate::advice::Advice;
+use crate::Severity::Notice;
 use crate::advice::format::quoted;
+use crate::{Facts, Problem};
 
 /// A larger shard takes long to rebuild, and balances badly.
 const SHARD_BYTES_MAX: u64 = 50 << 30;
 /// About what one core of a leader serves without pipelining.
 const SHARD_COMMANDS_PER_S_MAX: u64 = 50_000;
+
+pub(crate) fn find(facts: &Facts, problems: &mut Vec<Problem>) {
+    problems.extend(facts.reshardings.iter().map(|report| advise(report, &facts.options)));
+    problems.extend(suggest(&facts.shards, &facts.reshardings, &facts.stats, &facts.options));
+}
 
 /// Such as `copying, 40% of the keys`.
 pub fn describe_phase(report: &ReshardReport) -> String {
@@ -35,7 +41,7 @@ pub fn describe_phase(report: &ReshardReport) -> String {
 }
 
 /// `cluster` holds the connection options to repeat in suggested commands.
-pub fn advise(report: &ReshardReport, cluster: &str) -> Advice {
+pub fn advise(report: &ReshardReport, cluster: &str) -> Problem {
     let bucket = report.bucket.escape_debug();
     let argument = quoted(&report.bucket);
     let shards = report.shards;
@@ -48,15 +54,13 @@ pub fn advise(report: &ReshardReport, cluster: &str) -> Advice {
         ReshardPhase::Retiring => ("Their disk space is freed afterwards.", None),
         _ => ("It goes on by itself. To stop it:", Some(format!("shards {argument} --cancel"))),
     };
-    Advice {
-        summary: format!("Resharding of bucket {bucket} to {shards} shards: {}.", describe_phase(report)),
-        details: vec![detail.into()],
-        commands: command.map(|command| format!("kv-cli{cluster} bucket {command}")).into_iter().collect(),
-    }
+    let summary = format!("Resharding of bucket {bucket} to {shards} shards: {}.", describe_phase(report));
+    let commands = Vec::from_iter(command.map(|command| format!("kv-cli{cluster} bucket {command}")));
+    Problem { commands, ..Problem::new(Notice, summary, detail) }
 }
 
 /// Why one bucket's shards call for more. The median decides, because one large or busy hash tag cannot be divided.
-pub fn growth_cause(shards: &[ShardReport]) -> Option<String> {
+fn growth_cause(shards: &[ShardReport]) -> Option<String> {
     let median = |measure: fn(&ShardReport) -> u64| {
         let mut values = Vec::from_iter(shards.iter().map(measure));
         values.sort_unstable();
@@ -73,7 +77,7 @@ pub fn growth_cause(shards: &[ShardReport]) -> Option<String> {
 }
 
 /// `stats` are those of all nodes.
-pub fn suggest(all: &[ShardReport], running: &[ReshardReport], stats: &[StatsReport], cluster: &str) -> Vec<Advice> {
+fn suggest(all: &[ShardReport], running: &[ReshardReport], stats: &[StatsReport], cluster: &str) -> Vec<Problem> {
     let suggest = |shards: &[ShardReport]| {
         let cause = growth_cause(shards)?;
         let name = &shards[0].group.bucket;
@@ -84,16 +88,11 @@ pub fn suggest(all: &[ShardReport], running: &[ReshardReport], stats: &[StatsRep
         // One for each node spreads the leaders.
         let count = stats.len().max(shards.len() + 1).next_multiple_of(shards.len());
         let count = if count > SHARDS_MAX.into() { 2 * shards.len() } else { count };
-        let bucket = name.escape_debug();
-        Some(Advice {
-            summary: format!("Transactional bucket {bucket} has {cause} per shard."),
-            details: vec![
-                "A shard uses one disk and one core. None of the bucket's transactions has spanned hash slots, \
-                 so it can get more shards while it serves."
-                    .into(),
-            ],
-            commands: vec![format!("kv-cli{cluster} bucket set {} shards={count}", quoted(name))],
-        })
+        let summary = format!("Transactional bucket {} has {cause} per shard.", name.escape_debug());
+        let advice = "A shard uses one disk and one core. None of the bucket's transactions has spanned hash slots, \
+                      so it can get more shards while it serves.";
+        let command = format!("kv-cli{cluster} bucket set {} shards={count}", quoted(name));
+        Some(Problem::new(Notice, summary, advice).with_command(command))
     };
     ShardReport::by_bucket(all).filter_map(suggest).collect()
 }

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use kv_admin::members::from_leaders;
-use kv_cli_runtime::{CliError, Name, count};
+use kv_cli_runtime::{CliError, Name};
 use kv_client::{Client, ClientError};
-use kv_diagnostics::groups::{advise, outliers, shards_of};
+use kv_diagnostics::groups::shards_of;
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::group::{GroupReport, ShardReport};
-use kv_wire::report::StatsReport;
 
 use crate::output::Output;
 use crate::table::{Table, bytes};
@@ -30,7 +29,7 @@ pub async fn reports(client: &Client) -> Result<Vec<GroupReport>, ClientError> {
     Ok(buckets.map(|(name, _)| led.remove(name).unwrap_or_else(|| leaderless(name))).collect())
 }
 
-pub fn print(groups: &[GroupReport], all_shards: &[ShardReport], are_all_up: bool, output: &mut Output) {
+pub fn print(groups: &[GroupReport], all_shards: &[ShardReport], output: &mut Output) {
     if groups.is_empty() {
         return;
     }
@@ -55,27 +54,4 @@ pub fn print(groups: &[GroupReport], all_shards: &[ShardReport], are_all_up: boo
         }
     }
     output.paragraph().table(&table);
-    let faults = groups.iter().filter_map(|group| advise(group, all_shards, are_all_up, ""));
-    for advice in faults.chain(ShardReport::by_bucket(all_shards).flat_map(|shards| outliers(shards, ""))) {
-        output.brief_advice(&advice);
-    }
-}
-
-/// The transactions over several keys in each bucket that is not transactional, since the nodes started.
-pub fn non_atomic(stats: &[StatsReport]) -> BTreeMap<&str, u64> {
-    let mut counts = BTreeMap::new();
-    for (bucket, number) in stats.iter().flat_map(|report| &report.non_atomic) {
-        *counts.entry(bucket.as_str()).or_default() += number;
-    }
-    counts
-}
-
-pub fn print_non_atomic(stats: &[StatsReport], options: &str, output: &mut Output) {
-    for (bucket, number) in non_atomic(stats) {
-        output.lines(format_args!(
-            "\n* Bucket {bucket} ran {} over several keys, where MULTI is not atomic.\n  If the application relies on \
-             that, empty the bucket and run `kv-cli{options} bucket set {bucket} transactions=true`.",
-            count(number, "transaction")
-        ));
-    }
 }

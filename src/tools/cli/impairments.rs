@@ -5,13 +5,10 @@ use kv_client::Client;
 use kv_core::id::NodeId;
 use kv_core::impairment::{ImpairedNodes, LinkFault};
 use kv_core::recovery::BrokenLinks;
-use kv_diagnostics::impairments::{advise, advise_on_flapping};
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::report::StatusReport;
 
-use crate::output::Output;
-
-/// What any of these nodes knows. One that does not answer or runs an older release contributes nothing.
+/// What any of these nodes knows. One that does not answer contributes nothing.
 pub async fn ask(client: &Client, nodes: impl IntoIterator<Item = NodeId>) -> ImpairedNodes {
     let mut impaired = ImpairedNodes::new();
     for response in join_all(nodes.into_iter().map(|node| client.request(Some(node), ClientRequest::Impaired))).await {
@@ -40,11 +37,4 @@ pub async fn broken_links(client: &Client, statuses: &[&StatusReport]) -> Broken
         }
     }
     links
-}
-
-/// `cluster` holds the connection options to repeat in suggested commands.
-pub fn print(impaired: &ImpairedNodes, links: &BrokenLinks, cluster: &str, output: &mut Output) {
-    for advice in advise(impaired, cluster).into_iter().chain(advise_on_flapping(links)) {
-        output.advice(&advice);
-    }
 }

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use kv_client::Client;
 use kv_core::id::NodeId;
-use kv_diagnostics::advice::format::expiry;
+use kv_diagnostics::nodes::expiring_certificate;
+use kv_diagnostics::{Facts, Problem};
 use kv_wire::access::{DoorsReport, StragglerReport};
-use kv_wire::report::{NO_PASSWORD_GAUGE, StatsReport};
 use kv_wire::tls::Tls;
 
 use crate::connection::ConnectOptions;
 use crate::output::Output;
 use crate::table::{Table, list, uptime};
 
-/// Listener reports by node. `None` if the node did not send one; nodes of the first release never do.
+/// Listener reports by node. `None` if the node did not send one.
 pub struct Listeners(pub BTreeMap<NodeId, Option<DoorsReport>>);
 
 impl Listeners {
@@ -56,18 +56,8 @@ impl Listeners {
         output.table(&table);
     }
 
-    /// Prints the certificates that expire soon, including the caller's own.
-    pub fn print_expiring_certificates(&self, connection: &ConnectOptions, output: &mut Output) {
-        let own = connection.tls().map(Tls::new).filter(|tls| tls.check().is_ok());
-        let own = own.map(|tls| (tls.path().display().to_string(), tls.left_s()));
-        let all = self.reports().map(|(node, doors)| (format!("Node {node}"), doors.certificate_left_s)).chain(own);
-        let expiring: Vec<_> = all
-            .filter_map(|(whose, left_s)| Some(format!("* {whose}: its certificate {}.", expiry(left_s?)?)))
-            .collect();
-        if !expiring.is_empty() {
-            output.lines(format_args!("\n{}", expiring.join("\n")));
-            output.line("  `kv-cli certs --renew` issues new certificates. Nodes reload them without a restart.");
-        }
+    pub fn certificates(&self) -> BTreeMap<NodeId, i64> {
+        self.reports().filter_map(|(node, doors)| Some((node, doors.certificate_left_s?))).collect()
     }
 
     fn reports(&self) -> impl Iterator<Item = (NodeId, &DoorsReport)> {
@@ -75,22 +65,9 @@ impl Listeners {
     }
 }
 
-/// The nodes on which the user `default` needs no password, although it needs one on another node.
-pub fn nodes_missing_password(stats: &[StatsReport]) -> Vec<NodeId> {
-    let reports = |report: &StatsReport, value: u64| report.counters.contains(&(NO_PASSWORD_GAUGE.into(), value));
-    if !stats.iter().any(|report| reports(report, 0)) {
-        return vec![];
-    }
-    stats.iter().filter(|report| reports(report, 1)).filter_map(|report| report.node).collect()
-}
-
-pub fn print_missing_password(nodes: &[NodeId], output: &mut Output) {
-    if nodes.is_empty() {
-        return;
-    }
-    output.lines(format_args!(
-        "\n* The user default has a password on other nodes, but not on node {}.\n  Anonymous clients may reach all \
-         data there. Restart it with the password, or run CONFIG SET requirepass.",
-        list(nodes)
-    ));
+/// The problems of the cluster, after any with the caller's own certificate.
+pub fn problems(facts: &Facts, connection: &ConnectOptions) -> Vec<Problem> {
+    let tls = connection.tls().map(Tls::new).filter(|tls| tls.check().is_ok());
+    let own = tls.and_then(|tls| expiring_certificate(&tls.path().display().to_string(), tls.left_s()?));
+    own.into_iter().chain(kv_diagnostics::problems(facts)).collect()
 }

@@ -7,7 +7,7 @@ use std::fmt;
 use std::io::{self, IsTerminal, Write};
 
 use kv_cli_runtime::{CliError, Name, text};
-use kv_diagnostics::advice::Advice;
+use kv_diagnostics::Problem;
 use serde::Serialize;
 
 use crate::table::Table;
@@ -29,15 +29,21 @@ impl Output {
         Output { wide, ..self }
     }
 
-    pub(crate) fn advice(&mut self, advice: &Advice) {
-        self.paragraph().line(format_args!("* {}", advice.summary));
-        advice.details.iter().for_each(|detail| self.line(format_args!("  {detail}")));
-        advice.commands.iter().for_each(|command| self.line(format_args!("      {command}")));
-    }
-
-    /// Leaves out the commands.
-    pub(crate) fn brief_advice(&mut self, advice: &Advice) {
-        self.lines(format_args!("\n* {}\n  {}", advice.summary, advice.details.join(" ")));
+    /// Any recovery steps must be last.
+    pub(crate) fn problems(&mut self, problems: &[Problem]) {
+        let first_step = problems.iter().position(|problem| problem.is_recovery_step);
+        for (index, problem) in problems.iter().enumerate() {
+            if first_step == Some(index) {
+                self.paragraph().line("Recovery steps, in order:");
+            }
+            self.paragraph().line(format_args!("* {} [{}]", problem.summary, problem.severity.name()));
+            for detail in &problem.details {
+                self.line(format_args!("  {detail}"));
+            }
+            for command in &problem.commands {
+                self.line(format_args!("      {command}"));
+            }
+        }
     }
 
     pub fn is_json(&self) -> bool {

@@ -6,10 +6,9 @@ use kv_cli_runtime::text::count;
 use kv_cli_runtime::{CliError, Name, Progress, note};
 use kv_client::{Client, ClientError, Failure};
 use kv_core::id::Epoch;
-use kv_diagnostics::resharding::{advise, describe_phase, suggest};
+use kv_diagnostics::resharding::describe_phase;
 use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::group::ShardReport;
-use kv_wire::report::StatsReport;
 use kv_wire::resharding::{DiskNeed, ReshardCommand, ReshardPhase, ReshardPlan, ReshardReport, ReshardRequest};
 use tokio::time::{Instant, sleep};
 
@@ -45,18 +44,6 @@ pub async fn send(client: &Client, bucket: &str, command: ReshardCommand) -> Res
         // The reason has its own advice.
         Err(ClientError::Failure(Failure::Invalid(reason))) => Err(CliError::Usage(reason)),
         Err(error) => Err(error.into()),
-    }
-}
-
-pub fn print(
-    running: &[ReshardReport],
-    shards: &[ShardReport],
-    stats: &[StatsReport],
-    options: &str,
-    output: &mut Output,
-) {
-    for advice in running.iter().map(|report| advise(report, options)).chain(suggest(shards, running, stats, options)) {
-        output.advice(&advice);
     }
 }
 

@@ -82,10 +82,11 @@ impl Shards {
             return Ok(Exit::Done);
         }
         output.table(&table(&shards));
-        for advice in advise(&total, &shards, are_all_up, "").into_iter().chain(outliers(&shards, "")) {
-            output.brief_advice(&advice);
-        }
-        resharding::print(&running, &[], &[], &connection.as_arguments(None), output);
+        let options = connection.as_arguments(None);
+        let mut problems = Vec::from_iter(advise(&total, &shards, are_all_up, &options));
+        problems.extend(outliers(&shards, &options));
+        problems.extend(running.iter().map(|report| kv_diagnostics::resharding::advise(report, &options)));
+        output.problems(&problems);
         if shards.len() == 1 {
             output.paragraph().line(format_args!(
                 "So far, {} used several hash slots, which needs a bucket with one shard.",

@@ -1,7 +1,5 @@
 //! `kv-cli status`: the health of every node.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use clap::Args;
 use kv_admin::Tree;
 use kv_admin::members::{ask_all, failure_reason};
@@ -9,17 +7,19 @@ use kv_cli_runtime::{CliError, Exit, now_ms};
 use kv_client::{Client, ClientError};
 use kv_coordination::registry::{ArchiveReport, BackupPlaces, LastBackup};
 use kv_core::id::NodeId;
-use kv_core::impairment::{Fitness, Impairment};
-use kv_core::ring::{Member, Ring};
-use kv_diagnostics::archives::{self, has_stopped};
-use kv_diagnostics::redundancy::single_points;
+use kv_core::impairment::{Fitness, ImpairedNodes, Impairment};
+use kv_core::ring::Member;
+use kv_diagnostics::archives::has_stopped;
+use kv_diagnostics::groups::non_atomic;
+use kv_diagnostics::nodes::partitions_without_majority;
 use kv_diagnostics::zones::{has_zones, pairs};
+use kv_diagnostics::{Facts, redundancy};
 use kv_wire::client::{ClientRequest, ClientResponse};
-use kv_wire::report::{Inspect, Inspection, PeerReport, ServiceReport, StatsReport, StatusReport};
+use kv_wire::report::{ClusterReport, Inspect, Inspection, PeerReport, StatsReport, StatusReport};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::listeners::{Listeners, nodes_missing_password, print_missing_password};
+use crate::listeners::{Listeners, problems};
 use crate::output::Output;
 use crate::table::{Table, bytes, list, uptime};
 use crate::{groups, impairments, indexes, internal_errors, recovery, resharding, storage, zones};
@@ -36,9 +36,8 @@ writes is limited, and at 100% they stop.
 For a transactional bucket, VOTERS counts the healthy replicas, and LAG is the number of committed log entries that \
 the slowest one lacks.
 
-Notes name each node whose loss can stop the coordination service, a transactional bucket or quorum requests. They \
-also say why a node is slow, and which nodes cannot connect to which, and name each archive whose recovery window \
-has stopped.
+The problems follow the tables, with the most severe first: critical if requests fail, warning if the cluster needs an \
+operator, and otherwise notice. The recovery steps come last, in the order in which to take them.
 
 With several named zones, ROUND TRIP is the longest that a node of one zone measures to the other, and REPLICATION LAG \
 is the age of the oldest write that the other zone has not acknowledged.
@@ -66,36 +65,26 @@ impl Status {
         let ring = client.ring();
         let (reports, groups, stats) =
             tokio::try_join!(ask_all(&client, Inspect::Status), groups::reports(&client), stats(&client))?;
-        let zones = if has_zones(&ring.ring) { pairs(&ring.ring, &stats) } else { vec![] };
+        let statuses = Vec::from_iter(reports.iter().filter_map(|(_, response)| match response {
+            Ok(Inspection::Status(status)) => Some(status.clone()),
+            _ => None,
+        }));
+        let best_connected = best_connected(&statuses);
+        let up = Vec::from_iter(statuses.iter().map(|status| status.node));
         let storage = storage::statuses(&client, &stats).await;
-        let up = reports.iter().filter(|(_, response)| response.is_ok()).map(|(member, _)| member.node);
-        let up = BTreeSet::from_iter(up);
-        let running = Vec::from_iter(statuses(&reports));
-        let best_connected =
-            running.iter().min_by_key(|status| (!status.leased, status.peers.iter().filter(|peer| !peer.up).count()));
-        let (listeners, service, backup, archives, impaired, links, indexes, zero, mut problems) = tokio::join!(
-            Listeners::ask(&client, up.iter().copied()),
-            service(&client, &up),
+        let known = Facts { options: connection.as_arguments(None), statuses, stats, groups, ..Facts::default() };
+        let (mut facts, listeners, backup, indexes, zero) = tokio::join!(
+            complete(known, &client),
+            Listeners::ask(&client, up.into_iter()),
             last_backup(&client),
-            archives(&client),
-            impairments::ask(&client, up.clone()),
-            impairments::broken_links(&client, &running),
-            indexes::reports(&client, best_connected.map(|status| status.node)),
-            kv_admin::buckets::database_zero(&client),
-            recovery::problems(&client, best_connected.map(|status| status.node))
+            indexes::reports(&client, best_connected),
+            kv_admin::buckets::database_zero(&client)
         );
-        if let Some(problems) = &mut problems {
-            links.correct(problems);
-        }
-        let now_ms = cluster_now_ms(&client).await;
-        let age_s = |last: LastBackup| now_ms.saturating_sub(last.taken_ms) / 1000;
-        // A node of release 0.1.4 has no such report.
-        let shards = if groups.is_empty() { vec![] } else { groups::shard_reports(&client).await.unwrap_or_default() };
-        let reshardings =
-            if groups.is_empty() { vec![] } else { resharding::reports(&client).await.unwrap_or_default() };
-        let single_points = single_points(&ring, service.as_ref(), &groups, &shards, &up);
-        let without_majority = without_majority(&ring.ring, &reports);
-        let missing_password = nodes_missing_password(&stats);
+        facts.certificates = listeners.certificates();
+        let problems = problems(&facts, &connection);
+        let zones = if has_zones(&ring.ring) { pairs(&ring.ring, &facts.stats) } else { vec![] };
+        let archives = facts.backups.archives(facts.now_ms);
+        let age_s = |last: LastBackup| facts.now_ms.saturating_sub(last.taken_ms) / 1000;
         if output.is_json() {
             let nodes: Vec<_> =
                 reports.iter().map(|(member, response)| as_json(member, response, &listeners)).collect();
@@ -105,14 +94,15 @@ impl Status {
                 shown
             }));
             output.json(&json!({
-                "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes,
-                "partitions_without_majority": without_majority, "transactional_buckets": groups,
-                "zone_links": zones, "single_points_of_failure": single_points, "storage": storage,
-                "impaired_nodes": impaired, "shards": shards, "recovery": problems, "indexes": indexes,
-                "non_atomic_transactions": groups::non_atomic(&stats), "internal_errors": internal_errors::find(&stats),
+                "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes, "problems": problems,
+                "partitions_without_majority": partitions_without_majority(&facts),
+                "transactional_buckets": facts.groups, "shards": facts.shards, "reshardings": facts.reshardings,
+                "zone_links": zones, "single_points_of_failure": redundancy::of_cluster(&facts), "storage": storage,
+                "impaired_nodes": facts.impaired, "recovery": facts.recovery, "indexes": indexes,
+                "non_atomic_transactions": non_atomic(&facts.stats),
+                "internal_errors": internal_errors::find(&facts.stats),
                 "last_backup": backup.flatten().map(|last| json!({ "taken_ms": last.taken_ms, "age_s": age_s(last) })),
-                "archives": archives, "reshardings": reshardings, "database_zero": zero.ok(),
-                "nodes_missing_password": missing_password,
+                "archives": archives, "database_zero": zero.ok(),
             }));
             return Ok(Exit::Done);
         }
@@ -134,67 +124,70 @@ impl Status {
                 None => output.line(format_args!("archive {place}: no window yet, started {age} ago")),
             }
         }
-        output.line("");
-        let mut table = Table::new(["NODE", "ADDRESS", "STATE"])
-            .optional([("UPTIME", 5), ("VERSION", 7), ("EPOCH", 4), ("ENGINE", 1), ("SYNC", 2)])
-            .required(["DATA"])
-            .optional([("FREE", 6)])
-            .required(["HINTS", "CANNOT REACH"]);
-        for (member, response) in &reports {
-            let start = [member.node.to_string(), member.address.clone()];
-            match response {
-                Ok(Inspection::Status(status)) => {
-                    let fitness = impaired.get(&member.node).map_or(Fitness::Healthy, Impairment::fitness);
-                    let has_fault = status.read_only.is_some() || fitness == Fitness::Slow;
-                    table.row_with_alert(has_fault, start.into_iter().chain(cells(status, fitness)))
-                }
-                other => {
-                    table.row_with_alert(true, start.into_iter().chain([format!("down: {}", failure_reason(other))]))
-                }
-            }
-        }
-        output.table(&table);
+        output.paragraph().table(&node_table(&reports, &facts.impaired));
         storage::print(&storage, output);
         zones::print(&zones, output);
-        groups::print(&groups, &shards, up.len() == reports.len(), output);
-        resharding::print(&reshardings, &shards, &stats, &connection.as_arguments(None), output);
+        groups::print(&facts.groups, &facts.shards, output);
         indexes::print(&indexes.unwrap_or_default(), output);
-        impairments::print(&impaired, &links, &connection.as_arguments(None), output);
-        if problems.is_none() {
-            storage::print_damage(&storage, output);
-        }
-        for (node, trouble) in troubles(&reports) {
-            output.paragraph().line(format_args!("* Node {node}: {trouble}"));
-        }
-        if without_majority > 0 {
-            output.lines(format_args!(
-                "\n* {without_majority} of {} partitions lack a majority of their primaries.\n  Strict requests and \
-                 atomic updates of their keys fail. Start or reconnect the nodes that are down.",
-                ring.ring.partitions()
-            ));
-        }
-        let unleased: Vec<_> = statuses(&reports).filter(|status| !status.leased).map(|status| status.node).collect();
-        if !unleased.is_empty() {
-            output.lines(format_args!(
-                "\n* No lease from the coordination service: node {}.\n  Strict requests and atomic updates need one. \
-                 `kv-cli cluster status` shows the cause.",
-                list(&unleased)
-            ));
-        }
-        for advice in single_points.iter().map(|point| point.advise("")) {
-            output.brief_advice(&advice);
-        }
-        for advice in archives::advise(&archives, &connection.as_arguments(None)) {
-            output.advice(&advice);
-        }
-        groups::print_non_atomic(&stats, &connection.as_arguments(None), output);
-        internal_errors::print(&internal_errors::find(&stats), output);
-        print_missing_password(&missing_password, output);
         listeners.print_insecure_clients(output);
-        listeners.print_expiring_certificates(&connection, output);
-        recovery::print(&client, problems.as_deref(), &connection.as_arguments(None), output);
+        output.problems(&problems);
         Ok(Exit::Done)
     }
+}
+
+/// The node whose view of the cluster counts.
+fn best_connected(statuses: &[StatusReport]) -> Option<NodeId> {
+    let rank = |status: &&StatusReport| (!status.leased, status.peers.iter().filter(|peer| !peer.up).count());
+    statuses.iter().min_by_key(rank).map(|status| status.node)
+}
+
+/// Adds the facts that can only be requested once it is known which nodes answer.
+async fn complete(mut facts: Facts, client: &Client) -> Facts {
+    let asked = best_connected(&facts.statuses);
+    let statuses = Vec::from_iter(&facts.statuses);
+    let recovery = async {
+        let links = impairments::broken_links(client, &statuses).await;
+        (recovery::steps(client, asked, &links).await, links)
+    };
+    let (cluster, (recovery, links), impaired, backups) = tokio::join!(
+        cluster_report(client, asked),
+        recovery,
+        impairments::ask(client, statuses.iter().map(|status| status.node)),
+        backup_places(client)
+    );
+    if !facts.groups.is_empty() {
+        facts.shards = groups::shard_reports(client).await.unwrap_or_default();
+        facts.reshardings = resharding::reports(client).await.unwrap_or_default();
+    }
+    let now_ms = cluster_now_ms(client).await;
+    Facts { ring: Some(client.ring()), cluster, recovery, impaired, links, backups, now_ms, ..facts }
+}
+
+async fn cluster_report(client: &Client, node: Option<NodeId>) -> Option<ClusterReport> {
+    match client.inspect(node?, Inspect::Cluster).await {
+        Ok(Inspection::Cluster(report)) => Some(*report),
+        _ => None,
+    }
+}
+
+fn node_table(reports: &[(Member, Result<Inspection, ClientError>)], impaired: &ImpairedNodes) -> Table {
+    let mut table = Table::new(["NODE", "ADDRESS", "STATE"])
+        .optional([("UPTIME", 5), ("VERSION", 7), ("EPOCH", 4), ("ENGINE", 1), ("SYNC", 2)])
+        .required(["DATA"])
+        .optional([("FREE", 6)])
+        .required(["HINTS", "CANNOT REACH"]);
+    for (member, response) in reports {
+        let start = [member.node.to_string(), member.address.clone()];
+        match response {
+            Ok(Inspection::Status(status)) => {
+                let fitness = impaired.get(&member.node).map_or(Fitness::Healthy, Impairment::fitness);
+                let has_fault = status.read_only.is_some() || fitness == Fitness::Slow;
+                table.row_with_alert(has_fault, start.into_iter().chain(cells(status, fitness)))
+            }
+            other => table.row_with_alert(true, start.into_iter().chain([format!("down: {}", failure_reason(other))])),
+        }
+    }
+    table
 }
 
 /// The outer `None` means that the record cannot be read.
@@ -204,10 +197,13 @@ async fn last_backup(client: &Client) -> Option<Option<LastBackup>> {
 }
 
 /// Empty if the record cannot be read.
-pub async fn archives(client: &Client) -> Vec<ArchiveReport> {
+async fn backup_places(client: &Client) -> BackupPlaces {
     let record = Tree { client, sync: false }.read::<BackupPlaces>(BackupPlaces::PATH).await;
-    let Ok(Some(record)) = record else { return vec![] };
-    record.value.archives(cluster_now_ms(client).await)
+    record.ok().flatten().map(|record| record.value).unwrap_or_default()
+}
+
+pub async fn archives(client: &Client) -> Vec<ArchiveReport> {
+    backup_places(client).await.archives(cluster_now_ms(client).await)
 }
 
 /// By a node's clock, which also dates the archives. This machine's is the fallback for a node of an older release.
@@ -215,14 +211,6 @@ pub async fn cluster_now_ms(client: &Client) -> u64 {
     match client.request(None, ClientRequest::Clock).await {
         Ok(ClientResponse::Clock(now_ms)) => now_ms,
         _ => now_ms(),
-    }
-}
-
-/// The coordination service as the first node that is up sees it.
-async fn service(client: &Client, up: &BTreeSet<NodeId>) -> Option<ServiceReport> {
-    match client.inspect(*up.first()?, Inspect::Service).await {
-        Ok(Inspection::Service { service, .. }) => service.map(|service| *service),
-        _ => None,
     }
 }
 
@@ -246,27 +234,6 @@ fn cells(status: &StatusReport, fitness: Fitness) -> [String; 10] {
         list(&hints),
         list(&unreachable),
     ]
-}
-
-fn statuses(reports: &[(Member, Result<Inspection, ClientError>)]) -> impl Iterator<Item = &StatusReport> {
-    reports.iter().filter_map(|(_, response)| match response {
-        Ok(Inspection::Status(status)) => Some(status),
-        _ => None,
-    })
-}
-
-/// Counts the partitions without a majority of their primaries, as the best connected node sees them.
-fn without_majority(ring: &Ring, reports: &[(Member, Result<Inspection, ClientError>)]) -> usize {
-    let seen_by = |status: &StatusReport| {
-        ring.partitions_without_majority(|node| !status.peers.iter().any(|peer| peer.node == node && !peer.up))
-    };
-    statuses(reports).map(seen_by).min().unwrap_or(0)
-}
-
-/// Collects the problems that peers report about reachable nodes.
-fn troubles(reports: &[(Member, Result<Inspection, ClientError>)]) -> BTreeMap<NodeId, &String> {
-    let peers = statuses(reports).flat_map(|status| &status.peers);
-    peers.filter(|peer| peer.up).filter_map(|peer| Some((peer.node, peer.trouble.as_ref()?))).collect()
 }
 
 fn described(peer: &PeerReport) -> String {

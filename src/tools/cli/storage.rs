@@ -25,7 +25,7 @@ pub struct StorageStatus {
 }
 
 impl StorageStatus {
-    /// `None` for a node without a memory budget, such as one of release 0.1.3.
+    /// `None` for a node without a memory budget.
     fn of(report: &StatsReport) -> Option<StorageStatus> {
         let value = |name| report.value(name);
         Some(StorageStatus {
@@ -48,16 +48,6 @@ pub async fn statuses(client: &Client, stats: &[StatsReport]) -> Vec<StorageStat
         status.rebuild_obstacle = report.ok().flatten().map(|report| report.value.obstacle);
     }
     nodes
-}
-
-pub fn print_damage(nodes: &[StorageStatus], output: &mut Output) {
-    for status in nodes.iter().filter(|status| status.damaged) {
-        let advice = match &status.rebuild_obstacle {
-            Some(obstacle) => format!("It cannot rebuild its store yet: {obstacle}."),
-            None => "It rebuilds its store from the other replicas if they have the data; see its log.".into(),
-        };
-        output.lines(format_args!("\n* Node {} has a damaged store. Check its disk.\n  {advice}", status.node));
-    }
 }
 
 pub fn print(nodes: &[StorageStatus], output: &mut Output) {
@@ -87,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_throttled_node_is_an_alert_and_an_older_one_is_left_out() {
+    fn a_throttled_node_is_an_alert_and_one_without_a_budget_is_left_out() {
         let names =
             "memory_used_bytes memory_budget_bytes cache_misses compaction_backlog_bytes write_throttle_percent";
         let report = |values: &[u64]| StatsReport {

@@ -14,11 +14,11 @@ use kv_wire::sample::{LATENCY_BOUNDS_US, Sample};
 use serde::Serialize;
 use serde_json::json;
 
-use super::problems::{self, Problem};
 use super::query::Query;
 use crate::auth::Authenticated;
 use crate::backend::Backend;
 use crate::error::HttpResult;
+use crate::health::problems;
 use crate::object::unexpected_answer;
 
 /// The page polls this to learn whether its node is alive, and whether the costlier reports have changed.
@@ -40,25 +40,14 @@ pub async fn session(backend: web::Data<Backend>, Authenticated(caller): Authent
 
 pub async fn cluster(backend: web::Data<Backend>, Authenticated(caller): Authenticated) -> HttpResult {
     let node = backend.with_node(NodeHandle::clone)?;
-    let Inspection::Cluster(mut report) = node.show(&caller, Inspect::Cluster).await? else {
-        return Err(unexpected_answer());
-    };
+    let (facts, backup) = tokio::join!(problems::gather(&node, &caller), node.gateway.backup_age());
+    let facts = facts?;
+    let report = facts.cluster.as_ref().ok_or_else(unexpected_answer)?;
     let mut document = json!(report);
     document["epoch"] = report.epoch.to_string().into();
-    let options = problems::cli_options(&node);
-    let links = node.broken_links();
-    kv_diagnostics::advice::drop_findings_of_running_nodes(&mut report, &links);
-    let mut problems = Vec::from_iter(problems::of_outage(&node, &report, &links, &options));
-    problems.extend(problems::of_cluster(&report, &options));
-    if report.session.is_some_and(|session| session.connected) || links.is_running(report.asked) {
-        problems.extend(problems::of_recovery(&node, &options).await);
-    }
-    let (backup, places) = tokio::join!(node.gateway.backup_age(), node.gateway.backup_places());
-    let places = places.unwrap_or_default();
-    problems.extend(problems::of_backups(&places, node.env.wall_ms(), &options));
-    document["problems"] = json!(problems);
+    document["problems"] = json!(problems::of_cluster(&node, &facts));
     document["backup"] = json!(backup);
-    document["archives"] = json!(places.archives(node.env.wall_ms()));
+    document["archives"] = json!(facts.backups.archives(facts.now_ms));
     if let Some(change) = &report.change {
         document["change"]["descriptions"] = change.actions.iter().map(ToString::to_string).collect();
         let left = remaining(&change.stores, &node.cluster_stats().await);
@@ -75,37 +64,18 @@ struct Nodes {
     transactional_buckets: Vec<GroupReport>,
     shards: Vec<ShardReport>,
     cordoned: Vec<NodeId>,
-    problems: Vec<Problem>,
 }
 
 pub async fn nodes(backend: web::Data<Backend>, Authenticated(caller): Authenticated) -> HttpResult {
     let node = backend.with_node(NodeHandle::clone)?;
     caller.may(Need::All(Right::Watch))?;
     let (nodes, shards) = tokio::join!(node.samples(&caller), node.shard_reports());
-    let transactional_buckets = GroupReport::totals(&shards);
-    let (nodes, options) = (nodes?, problems::cli_options(&node));
-    let behind_bad_links = node.ranking().get(node.start.store).map_or(0, |own| own.bad_links.len());
-    let are_all_up = nodes.len() + behind_bad_links >= node.ring.load().ring.members().len();
-    let problems = nodes
-        .iter()
-        .flat_map(|sample| problems::of_node(sample, &options))
-        .chain(problems::of_impairments(&node, &options))
-        .chain(
-            transactional_buckets.iter().filter_map(|group| problems::of_group(group, &shards, are_all_up, &options)),
-        )
-        .chain(problems::of_shards(&shards, &options))
-        .chain(problems::of_resharding(&node, &shards, &options).await)
-        .chain(problems::of_redundancy(&node, &nodes, &transactional_buckets, &shards, &options).await)
-        .chain(problems::of_non_atomic_transactions(&node, &options))
-        .chain(problems::of_internal_errors(&node))
-        .collect();
     Ok(HttpResponse::Ok().json(Nodes {
         latency_bounds_us: &LATENCY_BOUNDS_US,
-        nodes,
-        transactional_buckets,
+        nodes: nodes?,
+        transactional_buckets: GroupReport::totals(&shards),
         shards,
         cordoned: node.impaired_nodes().into_iter().filter(|(_, state)| state.cordoned).map(|(id, _)| id).collect(),
-        problems,
     }))
 }
 

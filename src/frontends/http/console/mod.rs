@@ -13,8 +13,6 @@ mod history;
 mod keyspace;
 mod listing;
 pub(super) mod openapi;
-mod outage;
-mod problems;
 mod query;
 mod search;
 mod values;

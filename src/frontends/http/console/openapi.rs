@@ -173,7 +173,6 @@ fn nodes() -> Value {
         ("transactional_buckets", array(group)),
         ("shards", array(shard)),
         ("cordoned", array(integer())),
-        ("problems", problems()),
     ])
 }
 
@@ -265,6 +264,7 @@ fn problems() -> Value {
         ("summary", string()),
         ("details", array(string())),
         ("commands", array(string())),
+        ("is_recovery_step", boolean()),
         ("outage", described(nullable(string()), "summary for the nodes that are down, detail for their effects")),
     ]))
 }

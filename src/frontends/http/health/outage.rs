@@ -7,18 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_core::bucket::{BucketSettings, QuorumSize};
 use kv_core::id::{NodeId, Partition, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
-use kv_core::recovery::BrokenLinks;
 use kv_core::ring::change::Standing;
-use kv_diagnostics::advice::{Advice, has_leader};
+use kv_diagnostics::advice::format::name_buckets;
+use kv_diagnostics::advice::has_leader;
+use kv_diagnostics::{Facts, OutageRole, Problem, Severity};
 use kv_node::cluster::view::RingView;
 use kv_wire::report::{ClusterReport, Finding};
-
-const BUCKETS_NAMED_MAX: usize = 5;
-
-pub struct Outage {
-    pub advice: Advice,
-    pub fails_requests: bool,
-}
 
 /// The keys of a bucket for which a kind of request fails.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,11 +54,12 @@ struct Survivors<'a> {
     has_lease: bool,
 }
 
-/// `None` if no node is down. `options` are the connection options to repeat in suggested commands.
-pub fn describe(view: &RingView, report: &ClusterReport, links: &BrokenLinks, options: &str) -> Option<Outage> {
+/// `None` if no node is down.
+pub fn describe(view: &RingView, facts: &Facts) -> Option<Problem> {
+    let report = facts.cluster.as_ref()?;
     // A running node behind a broken link has its own advice, and so has one that is being removed.
     let (up, down): (Vec<_>, Vec<_>) =
-        report.members.iter().partition(|member| member.up || links.is_running(member.node));
+        report.members.iter().partition(|member| member.up || facts.links.is_running(member.node));
     let down = down.iter().filter(|member| member.node != NodeId::NONE && member.standing != Standing::Removed);
     let down = Vec::from_iter(down.map(|member| member.node.to_string()));
     let (subject, remedy) = match down.split_last()? {
@@ -75,17 +70,15 @@ pub fn describe(view: &RingView, report: &ClusterReport, links: &BrokenLinks, op
         ),
     };
 
-    let mut details = Survivors::new(view, report, up.iter().map(|member| member.store).collect()).failures();
-    let fails_requests = !details.is_empty();
-    let summary = if fails_requests {
-        format!("{subject} down, and requests fail.")
+    let failures = Survivors::new(view, report, up.iter().map(|member| member.store).collect()).failures();
+    let mut problem = if failures.is_empty() {
+        let detail = "Every bucket reaches its default quorums, but another failure may stop requests.";
+        Problem::new(Severity::Warning, format!("{subject} down. Requests still work."), detail)
     } else {
-        details.push("Every bucket reaches its default quorums, but another failure may stop requests.".into());
-        format!("{subject} down. Requests still work.")
+        Problem::new(Severity::Critical, format!("{subject} down, and requests fail."), &failures.join(" "))
     };
-    details.push(remedy.into());
-    let commands = vec![format!("kv-cli{options} cluster status")];
-    Some(Outage { advice: Advice { summary, details, commands }, fails_requests })
+    problem.outage = Some(OutageRole::Summary);
+    Some(problem.with_detail(remedy).with_command(format!("kv-cli{} cluster status", facts.options)))
 }
 
 impl<'a> Survivors<'a> {
@@ -106,7 +99,7 @@ impl<'a> Survivors<'a> {
     /// A sentence for each kind of request that fails.
     fn failures(&self) -> Vec<String> {
         let configured = self.view.buckets.configured().keys().map(String::as_str);
-        let mut buckets = BTreeMap::<_, Vec<&str>>::new();
+        let mut buckets = BTreeMap::<_, Vec<String>>::new();
         for name in BTreeSet::from_iter(configured.chain([DEFAULT_BUCKET])) {
             let settings = self.view.buckets.settings(name.as_bytes());
             let BucketFailures { reads, writes, updates } = match settings.transactions {
@@ -121,7 +114,7 @@ impl<'a> Survivors<'a> {
                 failing.push(("Strict requests, conditional writes and most Redis commands", updates));
             }
             for failure in failing.into_iter().filter(|(_, keys)| *keys != AffectedKeys::None) {
-                buckets.entry(failure).or_default().push(name);
+                buckets.entry(failure).or_default().push(name.into());
             }
         }
         Vec::from_iter(buckets.iter().map(|((requests, keys), names)| {
@@ -162,15 +155,5 @@ impl<'a> Survivors<'a> {
             writes: affected(bucket.w, bucket.pw),
             updates: if self.has_lease { affected(QuorumSize::Quorum, QuorumSize::Quorum) } else { AffectedKeys::All },
         }
-    }
-}
-
-fn name_buckets(names: &[&str]) -> String {
-    let (named, others) = names.split_at(names.len().min(BUCKETS_NAMED_MAX));
-    let list = Vec::from_iter(named.iter().map(|name| name.escape_debug().to_string())).join(", ");
-    match (named.len(), others.len()) {
-        (1, _) => format!("bucket {list}"),
-        (_, 0) => format!("buckets {list}"),
-        (_, more) => format!("buckets {list} and {more} more"),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use kv_node::NodeHandle;
+use kv_diagnostics::Facts;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
@@ -16,16 +16,15 @@ pub struct PlaceMetrics {
 
 impl PlaceMetrics {
     /// The result is empty while the coordination service is unavailable.
-    pub async fn gather(node: &NodeHandle) -> PlaceMetrics {
+    pub fn of(facts: &Facts) -> PlaceMetrics {
         let mut metrics = PlaceMetrics::default();
-        let record = node.gateway.backup_places().await.unwrap_or_default();
-        for archive in record.archives(node.env.wall_ms()) {
+        for archive in facts.backups.archives(facts.now_ms) {
             metrics.archive_ages_s.push((archive.place.clone(), archive.age_s));
             metrics.archive_windows_s.push((archive.place, archive.length_s));
         }
-        for (name, place) in record.places {
-            metrics.ages_s.push((name.clone(), place.age_s(node.env.wall_ms())));
-            metrics.pruning_failed.push((name, place.pruning_failed.into()));
+        for (name, place) in &facts.backups.places {
+            metrics.ages_s.push((name.clone(), place.age_s(facts.now_ms)));
+            metrics.pruning_failed.push((name.clone(), place.pruning_failed.into()));
         }
         metrics
     }

@@ -4,6 +4,7 @@ use std::fmt;
 
 use kv_core::containment;
 use kv_core::request::Kind;
+use kv_diagnostics::Severity;
 use kv_node::stats::storage::StorageMetric;
 use kv_node::stats::{Counter, Distribution, Gauge, Latency, Outcome, Size};
 use kv_wire::group::GroupReport;
@@ -88,6 +89,16 @@ impl Snapshot {
                 true => metric.encode_counter::<NoLabelSet, _, u64>(&value, None)?,
                 false => encode_gauge(metric, value as f64)?,
             }
+        }
+        Ok(())
+    }
+
+    fn problems(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let help = "Problems of the whole cluster that this node finds, as its console lists them.";
+        let mut family = encoder.encode_descriptor("kv_problems", help, None, MetricType::Gauge)?;
+        for severity in Severity::ALL {
+            let count = self.problems.iter().filter(|problem| problem.severity == severity).count();
+            encode_gauge(family.encode_family(&[("severity", severity.name())])?, count as f64)?;
         }
         Ok(())
     }
@@ -288,6 +299,7 @@ impl Collector for Snapshot {
             }
         }
         self.storage(&mut encoder)?;
+        self.problems(&mut encoder)?;
         self.by_node(&mut encoder)?;
         super::impairment::encode(&self.impairment, &mut encoder)?;
         self.connections(&mut encoder)?;

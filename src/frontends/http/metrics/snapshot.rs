@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_core::id::NodeId;
 use kv_core::impairment::Impairment;
+use kv_diagnostics::Problem;
 use kv_diagnostics::zones::has_zones;
 use kv_node::NodeHandle;
 use kv_node::clients::access::Caller;
@@ -18,6 +19,7 @@ use kv_wire::report::{ClusterReport, HintsReport, Inspect, Inspection, StatusRep
 use super::backups::PlaceMetrics;
 use crate::backend::Backend;
 use crate::error::{HttpError, HttpResult};
+use crate::health::problems;
 
 /// The node's state at the time of one scrape.
 #[derive(Debug)]
@@ -45,57 +47,52 @@ pub struct Snapshot {
     pub cross_slot: BTreeMap<String, u64>,
     pub non_atomic: BTreeMap<Bytes, u64>,
     pub search: SearchUsage,
+    pub problems: Vec<Problem>,
 }
 
 impl Snapshot {
     /// Fails if the node is not ready or the caller lacks the `watch` permission.
     pub async fn gather(backend: &Backend, caller: &Caller) -> HttpResult<Snapshot> {
         let node = backend.with_node(NodeHandle::clone)?;
-        let (stats, in_flight) = (node.stats.clone(), node.admission.taken());
-        let clocks = node.env.clocks().ahead_ms(node.config.node.id);
-        let certificate_left_s = node.config.node.tls.as_ref().and_then(|tls| tls.left_s());
-        let show = |what| node.show(caller, what);
-        let mut zones = vec![];
-        let shows_zones = has_zones(&node.ring.load().ring);
-        if shows_zones && let Inspection::Stats(report) = show(Inspect::Stats).await? {
-            zones = report.zones;
-        }
-        match (show(Inspect::Status).await?, show(Inspect::Cluster).await?, show(Inspect::Hints).await?) {
-            (Inspection::Status(status), Inspection::Cluster(cluster), Inspection::Hints(hints)) => {
-                let (cluster, hints) = (*cluster, *hints);
-                let (keyspace, groups, backup, backup_places) = tokio::join!(
-                    node.keyspace(keyspace::RECENT),
-                    node.group_reports(),
-                    node.gateway.backup_age(),
-                    PlaceMetrics::gather(&node)
-                );
-                let is_up = |node| cluster.members.iter().any(|member| member.node == node && member.up);
-                let without_majority = node.ring.load().ring.partitions_without_majority(is_up);
-                let are_certificates_valid = backend.certificate_problems().is_empty();
-                Ok(Snapshot {
-                    stats,
-                    clocks,
-                    in_flight,
-                    connections_max: node.config.node.limits.connections_max,
-                    certificate_left_s,
-                    are_certificates_valid,
-                    without_majority,
-                    backup_age_s: backup.map(|backup| backup.age_s),
-                    backup_places,
-                    impairment: node.ranking().get(node.start.store).cloned().unwrap_or_default(),
-                    status,
-                    cluster,
-                    hints,
-                    keyspace,
-                    fill_ratios: node.fill_ratios(&groups),
-                    groups,
-                    zones,
-                    cross_slot: node.redis.groups.get().map(|groups| groups.cross_slot_counts()).unwrap_or_default(),
-                    non_atomic: node.redis.non_atomic.counts(),
-                    search: node.redis.groups.get().map(|groups| groups.search_usage()).unwrap_or_default(),
-                })
-            }
-            _ => Err(HttpError::stopping()),
-        }
+        let status = node.show(caller, Inspect::Status).await?;
+        let hints = node.show(caller, Inspect::Hints).await?;
+        let (facts, keyspace, backup) =
+            tokio::join!(problems::gather(&node, caller), node.keyspace(keyspace::RECENT), node.gateway.backup_age());
+        let facts = facts?;
+        let problems = problems::of_cluster(&node, &facts);
+        let backup_places = PlaceMetrics::of(&facts);
+        let (Inspection::Status(status), Inspection::Hints(hints), Some(cluster)) = (status, hints, facts.cluster)
+        else {
+            return Err(HttpError::stopping());
+        };
+        let view = node.ring.load();
+        let is_up = |node| cluster.members.iter().any(|member| member.node == node && member.up);
+        let zones = match facts.stats.into_iter().find(|stats| stats.node == Some(status.node)) {
+            Some(own) if has_zones(&view.ring) => own.zones,
+            _ => vec![],
+        };
+        Ok(Snapshot {
+            stats: node.stats.clone(),
+            clocks: node.env.clocks().ahead_ms(node.config.node.id),
+            in_flight: node.admission.taken(),
+            connections_max: node.config.node.limits.connections_max,
+            certificate_left_s: node.config.node.tls.as_ref().and_then(|tls| tls.left_s()),
+            are_certificates_valid: backend.certificate_problems().is_empty(),
+            without_majority: view.ring.partitions_without_majority(is_up),
+            backup_age_s: backup.map(|backup| backup.age_s),
+            backup_places,
+            impairment: node.ranking().get(node.start.store).cloned().unwrap_or_default(),
+            status,
+            cluster,
+            hints: *hints,
+            keyspace,
+            fill_ratios: node.fill_ratios(&facts.groups),
+            groups: facts.groups,
+            zones,
+            cross_slot: node.redis.groups.get().map(|groups| groups.cross_slot_counts()).unwrap_or_default(),
+            non_atomic: node.redis.non_atomic.counts(),
+            search: node.redis.groups.get().map(|groups| groups.search_usage()).unwrap_or_default(),
+            problems,
+        })
     }
 }

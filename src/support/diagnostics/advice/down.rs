@@ -8,7 +8,8 @@ use kv_wire::change::DownReport;
 use kv_wire::report::ClusterReport;
 
 use super::format::{count, millis};
-use super::{Advice, primaries_per_partition, remedies};
+use super::{primaries_per_partition, remedies};
+use crate::{Problem, Severity};
 
 /// `down` is `None` if the coordination service was not queried or has not detected the failure yet.
 pub fn advise(
@@ -17,15 +18,16 @@ pub fn advise(
     down: Option<&DownReport>,
     obstacle: Option<Refusal>,
     cluster: &str,
-) -> Advice {
+) -> Problem {
     let summary = match partitions {
         0 => format!("Node {node} is down; it has no partitions."),
         _ => format!("Node {node} is down; it is a primary for {}.", count(partitions, "partition")),
     };
-    let start = "Start it. It then receives the writes that it missed.".to_string();
-    let (removal, command) = down.map(|down| removal(down, obstacle, cluster)).unzip();
-    let command = command.unwrap_or_else(|| format!("kv-cli{cluster} status"));
-    Advice { summary, details: [start].into_iter().chain(removal).collect(), commands: vec![command] }
+    let problem = Problem::new(Severity::Warning, summary, "Start it. It then receives the writes that it missed.");
+    match down.map(|down| removal(down, obstacle, cluster)) {
+        Some((removal, command)) => problem.with_detail(&removal).with_command(command),
+        None => problem.with_command(format!("kv-cli{cluster} status")),
+    }
 }
 
 /// Why a plan that only removes `node` would be rejected, however long the node stays down.
@@ -82,7 +84,7 @@ mod tests {
 
     fn shown(hold: Option<Hold>, is_automatic: bool) -> (String, String) {
         let down = DownReport { node: NODE, store: StoreId(3), since_ms: 0, hold, is_automatic };
-        let Advice { summary, details, commands } = advise(NODE, 64, Some(&down), None, " -x");
+        let Problem { summary, details, commands, .. } = advise(NODE, 64, Some(&down), None, " -x");
         assert_eq!(summary, "Node 3 is down; it is a primary for 64 partitions.");
         assert_eq!((details.len(), commands.len()), (2, 1));
         (details[1].clone(), commands[0].clone())

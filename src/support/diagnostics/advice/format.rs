@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+const BUCKETS_NAMED_MAX: usize = 5;
 const DAY_S: i64 = 86_400;
 /// A certificate is reported this many days before it expires.
 const SOON_DAYS: i64 = 60;
@@ -27,6 +28,21 @@ pub fn quoted(argument: impl AsRef<[u8]>) -> String {
 pub fn count(number: impl Display, noun: &str) -> String {
     let number = number.to_string();
     format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
+}
+
+pub fn join<T: Display>(items: impl IntoIterator<Item = T>, separator: &str) -> String {
+    Vec::from_iter(items.into_iter().map(|item| item.to_string())).join(separator)
+}
+
+/// Such as `bucket a` or `buckets a, b, c, d, e and 2 more`.
+pub fn name_buckets(names: &[String]) -> String {
+    let (named, others) = names.split_at(names.len().min(BUCKETS_NAMED_MAX));
+    let list = join(named.iter().map(|name| name.escape_debug()), ", ");
+    match (named.len(), others.len()) {
+        (1, _) => format!("bucket {list}"),
+        (_, 0) => format!("buckets {list}"),
+        (_, more) => format!("buckets {list} and {more} more"),
+    }
 }
 
 pub fn micros(us: u64) -> String {

@@ -1,34 +1,61 @@
-//! Explains each finding of a cluster report and suggests a command to run, for `kv-cli` and the web console.
+//! Explains each finding of a node's cluster report and suggests a command to run.
 
 mod down;
 pub mod format;
 pub mod remedies;
-pub mod steps;
+pub(crate) mod steps;
 
 use kv_coordination::registry::ALARMS;
 use kv_core::id::StoreId;
-use kv_core::recovery::BrokenLinks;
 use kv_core::ring::change::Standing;
 use kv_wire::report::{ClusterReport, Finding, StoreFate};
 
 use self::format::{count, millis};
+use crate::Severity::{Critical, Notice, Warning};
+use crate::{Facts, Problem};
 
-pub struct Advice {
-    pub summary: String,
-    /// What will happen next, or what the operator should do.
-    pub details: Vec<String>,
-    pub commands: Vec<String>,
+pub(crate) fn find(facts: &Facts, problems: &mut Vec<Problem>) {
+    let Some(report) = &facts.cluster else { return };
+    for finding in &report.findings {
+        // A recovery step names the links of a running node that only seems to be down.
+        if facts.recovery.is_some() && mistakes_running_node(finding, report, facts) {
+            continue;
+        }
+        let problem = advise(finding, report, &facts.options);
+        problems.push(if follows_from_outage(finding, report) { problem.detail_of_outage() } else { problem });
+    }
+}
+
+fn mistakes_running_node(finding: &Finding, report: &ClusterReport, facts: &Facts) -> bool {
+    match finding {
+        Finding::NodeDown { node, .. } | Finding::NodeUnreached { node, .. } => facts.links.is_running(*node),
+        Finding::NoVoterToSpare { .. } => {
+            let mut unreached = report.members.iter().filter(|member| !member.up).peekable();
+            unreached.peek().is_some() && unreached.all(|member| facts.links.is_running(member.node))
+        }
+        _ => false,
+    }
+}
+
+fn follows_from_outage(finding: &Finding, report: &ClusterReport) -> bool {
+    match finding {
+        Finding::NodeDown { .. } | Finding::NodeUnreached { .. } | Finding::NoVoterToSpare { .. } => true,
+        Finding::LeaseEnds { .. } | Finding::LeaseOver | Finding::NoSession => !has_leader(report),
+        _ => false,
+    }
 }
 
 /// `cluster` holds the connection options to repeat in suggested commands.
-pub fn advise(finding: &Finding, report: &ClusterReport, cluster: &str) -> Advice {
+fn advise(finding: &Finding, report: &ClusterReport, cluster: &str) -> Problem {
+    let asked = report.asked;
     let status = format!("kv-cli{cluster} status");
     let service = format!("kv-cli{cluster} coord status --all");
-    let advice = |summary: String, details: &str, command: String| Advice {
-        summary,
-        details: vec![details.into()],
-        commands: vec![command],
+    let severity = match finding {
+        Finding::NoOwner { .. } | Finding::LeaseOver | Finding::NoLeader { .. } => Critical,
+        Finding::NodeBehind { .. } | Finding::OwnsNothing { .. } | Finding::Staged { .. } => Notice,
+        _ => Warning,
     };
+    let advice = |summary, details: &str, command| Problem::new(severity, summary, details).with_command(command);
     match finding {
         Finding::NoOwner { partitions } => advice(
             format!("No primary is reachable for {}.", count(partitions, "partition")),
@@ -36,17 +63,17 @@ pub fn advise(finding: &Finding, report: &ClusterReport, cluster: &str) -> Advic
             status,
         ),
         Finding::LeaseOver => advice(
-            "The queried node's lease has expired, so it rejects strict requests.".into(),
+            format!("The lease of node {asked} has expired, so it rejects strict requests."),
             "It still serves sloppy requests. Strict requests resume when it reaches the coordination service.",
             service,
         ),
         Finding::LeaseEnds { in_ms } => advice(
-            format!("The queried node cannot renew its lease, which expires in {}.", millis(*in_ms)),
+            format!("Node {asked} cannot renew its lease, which expires in {}.", millis(*in_ms)),
             "After that it rejects strict requests but still serves sloppy requests.",
             service,
         ),
         Finding::NoSession => advice(
-            "The queried node has no working session with the coordination service.".into(),
+            format!("Node {asked} has no working session with the coordination service."),
             "It routes requests by its last known ring and reconnects automatically.",
             service,
         ),
@@ -133,16 +160,6 @@ pub fn advise(finding: &Finding, report: &ClusterReport, cluster: &str) -> Advic
     }
 }
 
-/// Removes the findings that take a running node for one that is down. A recovery step names its links instead.
-pub fn drop_findings_of_running_nodes(report: &mut ClusterReport, links: &BrokenLinks) {
-    let are_all_running = report.members.iter().all(|member| member.up || links.is_running(member.node));
-    report.findings.retain(|finding| match finding {
-        Finding::NodeDown { node, .. } | Finding::NodeUnreached { node, .. } => !links.is_running(*node),
-        Finding::NoVoterToSpare { .. } => !are_all_running || report.members.iter().all(|member| member.up),
-        _ => true,
-    });
-}
-
 pub fn has_leader(report: &ClusterReport) -> bool {
     !report.findings.iter().any(|finding| matches!(finding, Finding::NoLeader { .. }))
 }
@@ -152,42 +169,37 @@ pub fn primaries_per_partition(report: &ClusterReport) -> u32 {
     report.members.iter().map(|member| member.partitions).sum::<u32>() / report.partitions.max(1)
 }
 
-fn store_advice(store: StoreId, node: &str, fate: &StoreFate, cluster: &str) -> Advice {
-    let dismiss = || vec![format!("kv-cli{cluster} coord delete {ALARMS}/{store} --force")];
-    let then = |text: &str| vec![text.to_string(), "Then dismiss this alarm:".into()];
+fn store_advice(store: StoreId, node: &str, fate: &StoreFate, cluster: &str) -> Problem {
+    let alarm = |summary, advice: &str| {
+        let dismiss = format!("kv-cli{cluster} coord delete {ALARMS}/{store} --force");
+        Problem::new(Warning, summary, advice).with_detail("Then dismiss this alarm:").with_command(dismiss)
+    };
     match fate {
-        StoreFate::RolledBack { address, shown, registered } => Advice {
-            summary: format!(
+        StoreFate::RolledBack { address, shown, registered } => alarm(
+            format!(
                 "Store {store:?} of node {node} at {address} was rejected: its start counter is {shown}, but the \
                  cluster has seen {registered}. The data directory was restored from an old copy."
             ),
-            details: then(
-                "The old data is not merged. The node quarantines it in set-aside-... in its data directory and starts \
-                 as a new store, unless a recovery step needs that data. Delete that directory once you are sure that \
-                 no data is missing.",
-            ),
-            commands: dismiss(),
-        },
-        StoreFate::Cloned { address } => Advice {
-            summary: format!("A copy of store {store:?} of node {node} is running at {address}. It was rejected."),
-            details: then("Stop the copy, then give it an empty data directory and its own node ID."),
-            commands: dismiss(),
-        },
-        StoreFate::CameBack { address } => Advice {
-            summary: format!("Store {store:?} at {address} was rejected: node {node} has since replaced it."),
-            details: then("Move that data directory away and start the node with its most recent one."),
-            commands: dismiss(),
-        },
-        StoreFate::Replaced { by } => Advice {
-            summary: format!(
+            "The old data is not merged. The node quarantines it in set-aside-... in its data directory and starts as \
+             a new store, unless a recovery step needs that data. Delete that directory once you are sure that no \
+             data is missing.",
+        ),
+        StoreFate::Cloned { address } => alarm(
+            format!("A copy of store {store:?} of node {node} is running at {address}. It was rejected."),
+            "Stop the copy, then give it an empty data directory and its own node ID.",
+        ),
+        StoreFate::CameBack { address } => alarm(
+            format!("Store {store:?} at {address} was rejected: node {node} has since replaced it."),
+            "Move that data directory away and start the node with its most recent one.",
+        ),
+        StoreFate::Replaced { by } => {
+            let summary = format!(
                 "Store {store:?} of node {node} is lost: the node restarted with {}, which replaces it in the ring.",
                 by.map_or("a new data directory".into(), |by| format!("store {by:?}"))
-            ),
-            details: vec![
-                "The new store copies its partitions from the other primaries once no other rebalance is running."
-                    .into(),
-            ],
-            commands: vec![format!("kv-cli{cluster} cluster watch")],
-        },
+            );
+            let advice =
+                "The new store copies its partitions from the other primaries once no other rebalance is running.";
+            Problem::new(Warning, summary, advice).with_command(format!("kv-cli{cluster} cluster watch"))
+        }
     }
 }

@@ -3,27 +3,44 @@
 use std::iter::repeat;
 
 use kv_core::id::NodeId;
-use kv_core::recovery::{Problem, Step};
+use kv_core::recovery::{PendingStep, Step};
 
-use super::Advice;
-use super::format::quoted;
+use super::format::{join, quoted};
+use crate::Severity::{Critical, Notice, Warning};
+use crate::{Facts, Problem};
+
+pub(crate) fn find(facts: &Facts, problems: &mut Vec<Problem>) {
+    let is_only_node = facts.ring.as_ref().is_some_and(|report| report.ring.members().len() == 1);
+    let advise = if is_only_node { advise_only_node } else { advise };
+    problems.extend(facts.recovery.iter().flatten().map(|pending| advise(pending, &facts.options)));
+}
 
 /// `cluster` holds the connection options to repeat in suggested commands.
-pub fn advise(problem: &Problem, cluster: &str) -> Advice {
-    let mut details = vec![format!("Next, {}", instruction(&problem.step))];
-    if let Some(step) = &problem.if_lost {
+fn advise(pending: &PendingStep, cluster: &str) -> Problem {
+    let severity = match pending.step {
+        Step::Wait => Notice,
+        Step::StartVoters { .. } | Step::RecoverCoordination | Step::RepairDisk { .. } => Critical,
+        Step::AcceptLoss | Step::AdoptShards { .. } => Critical,
+        _ => Warning,
+    };
+    let mut problem = Problem::new(severity, pending.summary.clone(), &format!("Next, {}", instruction(&pending.step)));
+    problem.is_recovery_step = true;
+    problem.commands.extend(command(&pending.step, cluster));
+    if let Some(step) = &pending.if_lost {
         let is_choice = matches!(step, Step::DiscardShards { .. });
         let condition = if is_choice { "To accept their loss instead" } else { "If that data is permanently lost" };
-        details.push(format!("{condition}, {}", instruction(step)));
+        problem.details.push(format!("{condition}, {}", instruction(step)));
+        problem.commands.extend(command(step, cluster));
     }
-    let steps = [&problem.step].into_iter().chain(&problem.if_lost);
-    let commands = steps.filter_map(|step| command(step, cluster)).collect();
-    Advice { summary: problem.summary.clone(), details, commands }
+    match pending.step {
+        Step::Start { .. } | Step::StartVoters { .. } => problem.detail_of_outage(),
+        _ => problem,
+    }
 }
 
 /// Like [`advise`]. A cluster's only node can get its keys from no other, so they must be saved before it gives any up.
-pub fn advise_only_node(problem: &Problem, cluster: &str) -> Advice {
-    let mut advice = advise(problem, cluster);
+fn advise_only_node(pending: &PendingStep, cluster: &str) -> Problem {
+    let mut advice = advise(pending, cluster);
     let rescue = "stop the node, and save its readable keys with `kv-server rescue`. Then move its data directory \
                   away, start it with --new-disk, and restore those keys:";
     let commands = [
@@ -31,7 +48,7 @@ pub fn advise_only_node(problem: &Problem, cluster: &str) -> Advice {
         "kv-server --config FILE --new-disk".into(),
         format!("kv-cli{cluster} restore rescued"),
     ];
-    match problem.step {
+    match pending.step {
         Step::ReplaceDisk { .. } => {
             advice.details = vec![format!("Next, {rescue}")];
             advice.commands = commands.into();
@@ -121,8 +138,4 @@ fn command(step: &Step, cluster: &str) -> Option<String> {
             format!("kv-cli{cluster} cluster join {nodes} && kv-cli{cluster} cluster commit")
         }
     })
-}
-
-fn join(nodes: &[NodeId], separator: &str) -> String {
-    Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(separator)
 }

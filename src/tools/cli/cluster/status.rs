@@ -9,14 +9,15 @@ use kv_client::Client;
 use kv_core::id::NodeId;
 use kv_core::recovery::BrokenLinks;
 use kv_core::sort::ColdSort;
-use kv_diagnostics::advice::{advise, drop_findings_of_running_nodes, has_leader, primaries_per_partition};
+use kv_diagnostics::Facts;
+use kv_diagnostics::advice::{has_leader, primaries_per_partition};
 use kv_wire::report::{ClusterReport, Inspect, Inspection, Liveness, MemberReport, ServiceReport};
 use serde_json::json;
 use tokio::time::timeout;
 
 use crate::connection::ConnectOptions;
 use crate::coord::znode::session;
-use crate::listeners::Listeners;
+use crate::listeners::{Listeners, problems};
 use crate::output::Output;
 use crate::rebalance::summary;
 use crate::table::{self, Table, list, millis};
@@ -48,32 +49,34 @@ impl Status {
             Some(node) => client.inspect(NodeId(node), Inspect::Cluster).await?,
             None => client.inspect_any(Inspect::Cluster).await?,
         };
-        let Inspection::Cluster(mut report) = shown else {
+        let Inspection::Cluster(report) = shown else {
             return Err(CliError::unexpected_response());
         };
         let doors =
             Listeners::ask(&client, report.members.iter().filter(|member| member.up).map(|member| member.node)).await;
-        let impaired = impairments::ask(&client, [report.asked]).await;
-        let mut problems = recovery::problems(&client, Some(report.asked)).await;
         let links = broken_links(&client, &report).await;
-        if let Some(problems) = &mut problems {
-            links.correct(problems);
-        }
+        let facts = Facts {
+            options: connection.as_arguments(None),
+            ring: Some(client.ring()),
+            cluster: Some((*report).clone()),
+            recovery: recovery::steps(&client, Some(report.asked), &links).await,
+            certificates: doors.certificates(),
+            impaired: impairments::ask(&client, [report.asked]).await,
+            links,
+            ..Facts::default()
+        };
+        let problems = problems(&facts, &connection);
         if output.is_json() {
             let mut document = json!(report);
             document["epoch"] = json!(report.epoch.to_string());
             document["doors"] = json!(doors.0);
-            document["impaired_nodes"] = json!(impaired);
-            document["recovery"] = json!(problems);
+            document["impaired_nodes"] = json!(facts.impaired);
+            document["recovery"] = json!(facts.recovery);
+            document["problems"] = json!(problems);
             output.json(&document);
         } else {
-            if problems.is_some() {
-                drop_findings_of_running_nodes(&mut report, &links);
-            }
-            print(&report, &connection.as_arguments(None), output);
-            impairments::print(&impaired, &links, &connection.as_arguments(None), output);
-            doors.print_expiring_certificates(&connection, output);
-            recovery::print(&client, problems.as_deref(), &connection.as_arguments(None), output);
+            print(&report, &facts.options, output);
+            output.problems(&problems);
         }
         Ok(Exit::Done)
     }
@@ -105,14 +108,6 @@ fn print(report: &ClusterReport, cluster: &str, output: &mut Output) {
     }
     output.paragraph().table(&members(report));
     output.paragraph().line(under_replicated(report));
-    for member in report.members.iter().filter(|member| member.up) {
-        if let Some(trouble) = &member.trouble {
-            output.paragraph().line(format_args!("* Node {}: {trouble}", member.node));
-        }
-    }
-    for finding in &report.findings {
-        output.advice(&advise(finding, report, cluster));
-    }
 }
 
 fn service(report: &ClusterReport) -> String {

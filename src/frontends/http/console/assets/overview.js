@@ -61,7 +61,7 @@ export class Overview {
 
   update() {
     const { session, report, samples, history } = this.cluster;
-    const problems = [...(report?.problems ?? []), ...(samples?.problems ?? [])];
+    const problems = [...(report?.problems ?? [])];
     problems.sort((a, b) => SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity));
     const hasOutage = problems.some(({ outage }) => outage === "summary");
     const first = problems.filter(({ outage }) => !hasOutage || outage !== "detail").slice(0, PROBLEMS_SHOWN);

@@ -95,7 +95,6 @@ interface Samples {
   transactional_buckets?: Group[];
   shards?: Shard[];
   cordoned?: number[];
-  problems: Problem[];
 }
 
 interface Counters {
