@@ -115,6 +115,7 @@ mod tests {
         assert_eq!(next("abc", "", "abd", "abcd"), Some(Change::AddLearners(set("d"))));
         assert_eq!(next("abc", "d", "abd", "abc"), None);
         assert_eq!(next("abc", "d", "abd", "abd"), Some(Change::SetVoters(set("abd"))));
+        assert_eq!(next("abc", "de", "ade", "abd"), Some(Change::SetVoters(set("abcd"))));
         assert_eq!(next("abc", "d", "abc", "abcd"), Some(Change::RemoveLearners(set("d"))));
     }
 

@@ -7,6 +7,11 @@
 //!
 //! A voter change takes two log entries (joint consensus). If a leader change or timeout interrupts it, the current
 //! leader finishes it first.
+//!
+//! Shards have a planner of their own, because their rules differ. A shard keeps every old voter until all new ones
+//! vote, since each is a copy of its data, whereas here every learner has the data too. A shard's leader also hands
+//! over before it is removed. This one cannot name a successor, and resigning stops all renewals of sessions for an
+//! election timeout, so it demotes itself (see `sole_voter`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -294,6 +299,13 @@ mod tests {
     fn a_voter_stays_until_its_successor_votes() {
         let (made, voters) = steps(1, &[1, 2, 3], &[4], &[4], &desired(&[1, 2, 4], &[1, 2, 4]));
         assert_eq!((made, voters), (vec![], vec![1, 2, 3]));
+    }
+
+    #[test]
+    fn a_dead_voter_leaves_with_the_first_of_several_successors() {
+        let (made, voters) = steps(1, &[1, 2, 3], &[4, 5], &[3, 5], &desired(&[1, 4, 5], &[1, 4, 5]));
+        assert_eq!(made, ["replace 3 by 4", "remove 3"]);
+        assert_eq!(voters, [1, 2, 4]);
     }
 
     #[test]

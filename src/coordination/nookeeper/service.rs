@@ -99,7 +99,7 @@ pub(super) struct Inner {
 
 impl Nookeeper {
     /// Starts a replica on the current runtime, which must have timers and I/O enabled.
-    #[allow(clippy::result_large_err, reason = "the error type is released, and a node starts once")]
+    #[allow(clippy::result_large_err, reason = "a node starts once")]
     pub async fn start(parts: Parts) -> Result<Nookeeper, StartError> {
         Nookeeper::start_boxed(parts).await
     }
@@ -110,7 +110,7 @@ impl Nookeeper {
         Box::pin(Nookeeper::start_raft(parts))
     }
 
-    #[allow(clippy::result_large_err, reason = "the error type is released, and a node starts once")]
+    #[allow(clippy::result_large_err, reason = "a node starts once")]
     async fn start_raft(parts: Parts) -> Result<Nookeeper, StartError> {
         let Parts { own, endpoint, listed, keeper, database, timing, seed, judge, transport, cluster } = parts;
         let (log, machine) = store::open(database)?;
