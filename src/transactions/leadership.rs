@@ -355,6 +355,7 @@ impl Leadership {
                 (format!("removing learners {:?}", nodes(&ids)), ChangeMembers::RemoveNodes(ids))
             }
             Change::SetVoters(ids) => {
+                debug_assert!(ids.contains(&self.replica.id), "a leader must hand over before it is removed");
                 (format!("changing the voters to {:?}", nodes(&ids)), ChangeMembers::ReplaceAllVoters(ids))
             }
         };

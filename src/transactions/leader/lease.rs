@@ -25,6 +25,7 @@ use crate::raft::types::LogId;
 /// The rest of a promise is the margin for clocks that run at different rates.
 const LEASE_TIME: Duration = PROMISE_TIME.saturating_sub(Duration::from_millis(50));
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(150);
+const _: () = assert!(LEASE_TIME.as_millis() < PROMISE_TIME.as_millis(), "a lease must end before its promises");
 
 pub struct ReadLease {
     replica: Arc<RaftReplica>,
@@ -71,6 +72,7 @@ impl ReadLease {
     pub fn give_up(&self) {
         let mut state = lock(&self.state);
         if !std::mem::take(&mut state.has_asked) {
+            debug_assert!(state.grant.is_none() || mutant!(KeepLeaseInHandover), "a lease needs promises");
             return;
         }
         if !mutant!(KeepLeaseInHandover) {
@@ -115,6 +117,11 @@ impl ReadLease {
         let start = if mutant!(ReadLeaseFromReply) { self.env().boot_time() } else { asked_at };
         let mut state = lock(&self.state);
         if state.id == id {
+            debug_assert!(state.has_asked, "`give_up` would not end this lease");
+            debug_assert!(
+                2 * (followers.len() + 1) > quorum.followers.len() + 1,
+                "every majority must include the leader or a follower that has promised"
+            );
             state.grant = Some(Grant { until: start + LEASE_TIME, membership: quorum.membership, followers });
             self.observe(&state);
         }

@@ -90,6 +90,7 @@ impl Leadership {
                 if let Some(successor) = successor.filter(|_| is_idle && !has_asked) {
                     let host = &self.group.host;
                     log::info!("bucket {}: handing over to node {}", host.name(), host.node_of(successor.store));
+                    debug_assert!(!*leader.is_serving.borrow(), "a lease could be renewed during the election");
                     has_asked = true;
                     // A voter that received one more batch would reject the successor.
                     for id in members(&situation) {

@@ -248,7 +248,13 @@ impl<R: Requester> Executor<R> {
     }
 
     fn end_run(&mut self) {
-        self.transaction.layers.lock().speculation.header = self.transaction.header;
+        let mut layers = self.transaction.layers.lock();
+        debug_assert!(layers.is_leading(self.term), "no entry or snapshot may end the term during a run");
+        debug_assert_eq!(
+            layers.speculation.header.batch, self.transaction.header.batch,
+            "only a seal may change the predecessor of the next batch"
+        );
+        layers.speculation.header = self.transaction.header;
     }
 
     fn run_requests(&mut self) {
@@ -309,6 +315,10 @@ impl<R: Requester> Executor<R> {
             self.end_run();
         }
         let batch = self.transaction.layers.lock().seal();
+        debug_assert!(
+            batch.is_none() || !self.transaction.has_unstored_changes(),
+            "a batch must have the changes of all steps whose replies it releases"
+        );
         (batch, std::mem::take(&mut self.finished))
     }
 
@@ -357,7 +367,7 @@ impl<R: Requester> Executor<R> {
         match result {
             Ok(RunResult::Blocked(interests, kind)) => self.waiters.insert(ticket, job, interests, kind),
             Err(Abort::Deferred) => self.defer(job),
-            Err(Abort::Locked) => drop(self.locked_out.insert(ticket, job)),
+            Err(Abort::Locked) => self.lock_out(ticket, job),
             Err(_) if is_spent() => self.queue.push_front(job),
             result => self.finish(job, self.outcome(result)),
         }
@@ -383,6 +393,7 @@ impl<R: Requester> Executor<R> {
     /// Runs the first step, and the next ones until a limit is reached or blocked requests must be served. The origin
     /// sends the rest again, which puts it behind the requests of other connections.
     fn execute(&mut self, origin: StoreId, request: &LeaderRequest) -> Result<RunResult, Abort> {
+        debug_assert!(self.replies.is_empty(), "a request must not get the replies of another");
         self.release_messages();
         let (client, mut has_effects) = (request.tracker.map(|tracker| (origin, tracker)), false);
         let start_bytes = self.transaction.header.totals.bytes;
@@ -445,7 +456,7 @@ impl<R: Requester> Executor<R> {
                         let job = self.waiters.remove(ticket).expect("execution removes no waiter");
                         // The destination of a blocked `BLMOVE` may be locked.
                         if matches!(result, Err(Abort::Locked)) {
-                            self.locked_out.insert(ticket, job);
+                            self.lock_out(ticket, job);
                         } else {
                             self.finish(job, self.outcome(result));
                         }

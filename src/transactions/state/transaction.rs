@@ -150,9 +150,15 @@ impl Transaction {
     }
 
     pub(super) fn begin(&mut self) {
+        debug_assert!(self.is_between_steps(), "the previous step must have committed or rolled back");
         (self.earlier_header, self.earlier_messages) = (self.header, self.messages.len());
         (self.bytes, self.adds_data, self.wakes_waiters) = (0, false, false);
         self.is_cross_slot = false;
+    }
+
+    /// Whether no write is left to commit or to roll back.
+    fn is_between_steps(&self) -> bool {
+        self.undo.is_empty() && self.created.is_empty() && !self.resident.has_staged_changes()
     }
 
     /// Runs `body`, and turns its panic into an error, after which the caller must roll back.

@@ -1,8 +1,14 @@
 //! The requests that wait for a [locked](crate::state::locks) key.
 
-use super::{Executor, Requester, is_spent};
+use super::{Executor, LeaderJob, Requester, is_spent};
+use crate::state::waiters::Ticket;
 
 impl<R: Requester> Executor<R> {
+    pub(super) fn lock_out(&mut self, ticket: Ticket, job: LeaderJob<R>) {
+        debug_assert!(self.waiters.get(ticket).is_none(), "a request that waits in two places would run twice");
+        self.locked_out.insert(ticket, job);
+    }
+
     /// Reads the locks at the start of a term, and then regularly for as long as there are any.
     pub(super) fn review_locks(&mut self) {
         if !self.transaction.layers.lock().speculation.locks.is_review_due(self.transaction.input.now_ms) {

@@ -72,6 +72,7 @@ impl<R: Requester> Executor<R> {
             self.end_run();
             return None;
         }
+        debug_assert!(self.replies.is_empty(), "a read must not get the replies of another request");
         let client = request.tracker.map(|tracker| (origin, tracker));
         self.transaction.take_dependency();
         let mut steps = Strings(request.steps.clone());

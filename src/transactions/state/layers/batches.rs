@@ -13,6 +13,10 @@ impl Layers {
     /// Makes the open layer the proposed one, if there is a change. The previous batch must have been applied.
     pub(in crate::state) fn seal(&mut self) -> Option<Batch> {
         let Speculation { term, open, proposed, created, header, .. } = &mut self.speculation;
+        debug_assert!(
+            proposed.entries.is_empty() || mutant!(ApplyOnWrongBase),
+            "only one batch may be in flight, because deltas are made against the committed state"
+        );
         // Requests have skipped the expired entries, so the next leader must start from this time.
         let records_time = header.has_expired_entries() && header.time_ms > self.header.time_ms;
         let term = term.filter(|_| !open.entries.is_empty() || records_time)?;

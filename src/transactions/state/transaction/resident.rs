@@ -239,6 +239,7 @@ impl Transaction {
         if !self.has_unstored_changes() {
             return false;
         }
+        debug_assert!(self.is_between_steps(), "these writes bypass the undo log, so no step may be running");
         for tree in std::mem::take(&mut self.resident.changed) {
             self.store_tree(tree);
         }
@@ -251,6 +252,7 @@ impl Transaction {
         let Some(resident) = self.resident.by_tree.get_mut(&tree) else { return };
         let Some(unstored) = resident.unstored.take() else { return };
         let Unstored { name, record: old, version, removed_slots, growth, .. } = *unstored;
+        debug_assert_eq!(resident.checksum, old.checksum, "the totals must lose the record that the layers have");
         let pages = keys::tree(self.header.namespace, tree);
         let mut layers = self.layers.lock();
         let mut put_page = |slot: u64, [head, rest]: [&[u8]; 2]| {
@@ -277,6 +279,11 @@ impl Transaction {
 }
 
 impl ResidentCollections {
+    #[inline]
+    pub fn has_staged_changes(&self) -> bool {
+        !self.staged.is_empty()
+    }
+
     fn apply_staged(&mut self) {
         let mut staged = std::mem::take(&mut self.staged);
         for change in staged.drain(..) {

@@ -33,6 +33,11 @@ impl UndoLog {
         }
     }
 
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub fn drain(&mut self) -> impl Iterator<Item = Change> {
         self.0.drain()
     }
