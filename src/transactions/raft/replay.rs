@@ -70,12 +70,9 @@ impl Replayer {
 
     /// Skips the entry if it would have no effect on a replica.
     fn apply_entry(&mut self, stored: &dyn Ranges, entry: &Entry) -> PageResult<()> {
+        let term = entry.log_id.leader_id.term;
         match &entry.payload {
-            EntryPayload::Normal(batch)
-                if batch.base == self.header.batch && batch.header.batch.term == entry.log_id.leader_id.term =>
-            {
-                self.apply(stored, batch)
-            }
+            EntryPayload::Normal(batch) if batch.follows(self.header.batch, term) => self.apply(stored, batch),
             _ => Ok(()),
         }
     }

@@ -135,6 +135,12 @@ impl Batch {
         }
     }
 
+    /// Whether the batch was executed on the state after `previous`, and in `term`, which is that of its entry.
+    /// Otherwise it has no effect.
+    pub fn follows(&self, previous: BatchId, term: u64) -> bool {
+        self.base == previous && self.header.batch.term == term
+    }
+
     /// The size of the changes and deltas.
     pub fn bytes(&self) -> usize {
         self.changes.len() + self.deltas.len()

@@ -36,9 +36,8 @@ impl Layers {
         Some(Batch { base, header: *header, changes, created: created.clone(), deltas })
     }
 
-    /// Whether the batch of an entry of `term` was executed in that term, and on the committed state.
     fn is_next(&self, term: u64, batch: &Batch) -> bool {
-        batch.header.batch.term == term && batch.base == self.header.batch || mutant!(ApplyOnWrongBase)
+        batch.follows(self.header.batch, term) || mutant!(ApplyOnWrongBase)
     }
 
     fn has_proposed(&self, term: u64, batch: &Batch) -> bool {
