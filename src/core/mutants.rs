@@ -361,6 +361,9 @@ pub enum Mutant {
     /// A single node acknowledges a direct write of its log without passing it to the operating system.
     #[cfg(feature = "mutants")]
     SkipDirectWrite,
+    /// With `sync = "interval"`, the disk writer skips the periodic fsync.
+    #[cfg(feature = "mutants")]
+    SkipIntervalFsync,
 }
 
 #[cfg(feature = "mutants")]

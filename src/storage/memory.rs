@@ -92,6 +92,11 @@ impl MemoryDisk {
         Snapshot(durable)
     }
 
+    /// A copy of what a process crash would leave.
+    pub fn snapshot_with_unsynced(&self) -> Snapshot {
+        Snapshot(lock(&self.state).live.clone())
+    }
+
     /// Rolls the disk back to a snapshot. Closes open engines.
     pub fn restore(&self, snapshot: &Snapshot) {
         let mut state = lock(&self.state);

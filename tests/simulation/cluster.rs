@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_checkers::history::{Fault, What};
-use kv_config::{Config, NodeEntry, Settings};
+use kv_config::{Config, NodeEntry, Settings, SyncPolicy};
 use kv_coordination::registry::{STORES, StoreRecord};
 use kv_core::bucket::{BucketSettings, Locality};
 use kv_core::bucket::{CollectionMode, Conflict};
@@ -19,7 +19,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::explore::census::Census;
-use crate::explore::{cluster_clients, databases};
+use crate::explore::{cluster_clients, databases, fsync};
 use crate::home::{Copy, Drive};
 use crate::machine::{Machine, Options};
 use crate::plan::Plan;
@@ -51,6 +51,10 @@ impl Plan {
         config.cluster.partitions = 16;
         if self.has_slow_reads {
             config.node.storage.cache_bytes = 0;
+        }
+        if let Some(interval_ms) = self.fsync_interval_ms {
+            config.node.storage.sync = SyncPolicy::Interval;
+            config.node.storage.sync_interval_ms = interval_ms;
         }
         let entry = |id: u32| {
             let mut owner = NodeEntry::new(NodeId(id), format!("n{id}:{PORT}"));
@@ -339,15 +343,17 @@ impl SimCluster {
     }
 
     /// Kills a node's process. A power loss also discards unsynced data.
-    pub fn stop(&mut self, sim: &mut turmoil::Sim, node: usize, fault: Fault, rng: &mut StdRng) {
-        let SimNode { machine, running, .. } = &mut self.nodes[node];
+    pub fn stop(&mut self, sim: &mut turmoil::Sim, node: usize, mut fault: Fault, rng: &mut StdRng) {
+        let SimNode { machine, running, .. } = &self.nodes[node];
         if !*running {
             return;
         }
         match fault {
+            _ if self.plan.fsync_interval_ms.is_some() => fault = fsync::stop_drive(self, machine, fault, rng),
             Fault::PowerLoss => machine.drive.power_loss(rng),
             _ => machine.drive.crash(),
         }
+        let SimNode { machine, running, .. } = &mut self.nodes[node];
         machine.stopped();
         self.sessions.stopped(&machine.name);
         sim.crash(machine.name.as_str());

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kv_checkers::history::What;
+use kv_config::StorageConfig;
 use kv_coordination::nookeeper::store::{FileCopy, SimulatedFile};
 use kv_core::id::StoreId;
 use kv_storage::home::JournalCut;
@@ -133,7 +134,7 @@ impl Drive {
             damage: self.damage.clone(),
             recorder,
             is_quarantine_requested: false,
-            has_slow_reads: false,
+            storage: StorageConfig::default(),
             missing: None,
         }
     }
@@ -147,7 +148,7 @@ pub struct WatchedHome {
     damage: Arc<Mutex<Damage>>,
     recorder: Arc<Recorder>,
     is_quarantine_requested: bool,
-    pub has_slow_reads: bool,
+    pub storage: StorageConfig,
     /// The store of a lost disk, which the note beside the data directory still names.
     pub missing: Option<StoreId>,
 }
@@ -256,7 +257,7 @@ impl Home for WatchedHome {
         }
         let (store, recorder) = (self.identity().store, self.recorder.clone());
         let engine =
-            WatchedEngine::open(store, self.identity().start, self.home.open_engine()?, recorder, self.has_slow_reads);
+            WatchedEngine::open(store, self.identity().start, self.home.open_engine()?, recorder, &self.storage);
         let engine = Damageable::open(Box::new(engine), self.damage.clone());
         Ok(self.engine.insert(Arc::new(engine)).clone())
     }

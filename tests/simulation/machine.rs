@@ -369,7 +369,7 @@ impl Machine {
     async fn run(self: Arc<Self>) -> turmoil::Result {
         let seed = lock(&self.rng).random();
         let mut home = self.drive.open(self.draw(), self.recorder.clone());
-        home.has_slow_reads = self.config.node.storage.cache_bytes == 0;
+        home.storage = self.config.node.storage.clone();
         home.missing = lock(&self.life).lost_store;
         let home: Box<dyn Home> = Box::new(home);
         self.recorder.record(What::Started { store: home.identity().store });

@@ -225,6 +225,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::ForwardUnauthorized, &[0]),
     (Mutant::KeepChangesOfFailedStep, &[0]),
     (Mutant::SkipDirectWrite, &[0]),
+    (Mutant::SkipIntervalFsync, &[0]),
     (Mutant::HideArchiveGap, &[1]),
     (Mutant::ArchiveUncommittedBatch, &[5]),
     (Mutant::LatestByClock, &[0]),
@@ -250,6 +251,7 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         _ if INDEXES.contains(&mutant) => Plan::explore(20 * seed + 10_004),
         Mutant::KeepChangesOfFailedStep => Plan::explore(20 * seed + 10_000),
         Mutant::SkipDirectWrite => Plan::explore(40 * seed + 10_013),
+        Mutant::SkipIntervalFsync => Plan::power_losses_between_fsyncs(seed),
         Mutant::RetryInChild => {
             let mut plan = Plan::resharding(4 * seed + 1);
             plan.set_faults(&[Kind::Kill, Kind::Hold]);

@@ -68,6 +68,8 @@ pub struct Plan {
     pub zones: Option<Zones>,
     /// Whether most requests miss the cache and wait for a read.
     pub has_slow_reads: bool,
+    /// If set, the nodes have `sync = "interval"`; see [`crate::explore::fsync`].
+    pub fsync_interval_ms: Option<u64>,
     /// Makes the last changes to each node's configuration.
     pub configure: fn(&mut Config),
     /// Runs beside the clients.
@@ -160,6 +162,7 @@ impl Plan {
             links: None,
             zones: None,
             has_slow_reads: false,
+            fsync_interval_ms: None,
             configure: |_| {},
             script: None,
             exploration: None,

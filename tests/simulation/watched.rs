@@ -1,14 +1,16 @@
 //! A storage engine that reports durable writes to the history.
 //!
 //! It wraps the memory engine and decodes the records that each sync covered. Its reports are independent of the node's
-//! own state, so a replica that acknowledges too early is caught.
+//! own state, so a replica that acknowledges too early is caught. With `sync = "interval"`, a batch counts as durable
+//! once it is applied, and its fsync must follow in time.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kv_checkers::history::What;
+use kv_checkers::history::{Micros, What};
+use kv_config::{StorageConfig, SyncPolicy};
 use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::version::Record;
@@ -21,6 +23,8 @@ use crate::recorder::Recorder;
 const PHASE_CHECKS: u64 = 16;
 /// The change log is audited after this many batches.
 const AUDIT_INTERVAL: u64 = 64;
+/// An fsync of a slow disk takes up to half a second.
+const FSYNC_US_MAX: Micros = 520_000;
 
 /// The engine of one start of one store.
 pub struct WatchedEngine {
@@ -33,6 +37,10 @@ pub struct WatchedEngine {
     recorder: Arc<Recorder>,
     /// Records applied since the last sync.
     unsynced: Mutex<Vec<(Bytes, Bytes)>>,
+    /// Set with `sync = "interval"`.
+    sync_interval: Option<Micros>,
+    /// When the oldest batch since the last sync was applied.
+    unsynced_since: Mutex<Option<Micros>>,
     /// If set, reads are slow, except in every fourth run of [`PHASE_CHECKS`] checks.
     checks: Option<AtomicU64>,
 }
@@ -44,15 +52,34 @@ impl WatchedEngine {
         start: u64,
         engine: Arc<dyn Engine>,
         recorder: Arc<Recorder>,
-        is_slow: bool,
+        config: &StorageConfig,
     ) -> WatchedEngine {
         pages::audit(store, &*engine, &recorder);
         change_log::damage(store, start, &*engine);
         change_log::audit(store, start.wrapping_sub(1), &*engine, &recorder);
         let held = engine.scan(Space::Objects, &[], None, usize::MAX).expect("an open engine");
         held.iter().for_each(|(key, record)| report(store, key, record, &recorder));
-        let ((batches, has_rejected, unsynced), checks) = (Default::default(), is_slow.then(AtomicU64::default));
-        WatchedEngine { store, start, batches, has_rejected, engine, recorder, unsynced, checks }
+        WatchedEngine {
+            store,
+            start,
+            batches: AtomicU64::default(),
+            has_rejected: AtomicBool::default(),
+            engine,
+            recorder,
+            unsynced: Mutex::default(),
+            sync_interval: (config.sync == SyncPolicy::Interval).then_some(config.sync_interval_ms * 1000),
+            unsynced_since: Mutex::default(),
+            checks: (config.cache_bytes == 0).then(AtomicU64::default),
+        }
+    }
+
+    fn audit_sync_interval(&self) {
+        let Some(interval) = self.sync_interval else { return };
+        let is_overdue = |since: &mut Micros| self.recorder.now() > *since + interval + FSYNC_US_MAX;
+        if let Some(since) = self.unsynced_since.lock().unwrap().take_if(is_overdue) {
+            let problem = format!("the batch of {since} µs is not fsynced within storage.sync_interval_ms");
+            self.recorder.record(What::Inconsistent { store: self.store, problem });
+        }
     }
 
     /// Compares each record of a batch with the one that it replaces.
@@ -94,7 +121,13 @@ impl Engine for WatchedEngine {
         if self.batches.fetch_add(1, Ordering::Relaxed).is_multiple_of(AUDIT_INTERVAL) {
             change_log::audit(self.store, self.start, &*self.engine, &self.recorder);
         }
-        self.unsynced.lock().unwrap().extend(records);
+        if self.sync_interval.is_some() {
+            records.iter().for_each(|(key, record)| report(self.store, key, record, &self.recorder));
+            self.audit_sync_interval();
+            self.unsynced_since.lock().unwrap().get_or_insert_with(|| self.recorder.now());
+        } else {
+            self.unsynced.lock().unwrap().extend(records);
+        }
         Ok(())
     }
 
@@ -103,6 +136,8 @@ impl Engine for WatchedEngine {
     }
 
     fn sync(&self) -> Result<(), StorageError> {
+        self.audit_sync_interval();
+        *self.unsynced_since.lock().unwrap() = None;
         let records = std::mem::take(&mut *self.unsynced.lock().unwrap());
         self.engine.sync()?;
         records.iter().for_each(|(key, record)| report(self.store, key, record, &self.recorder));

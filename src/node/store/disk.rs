@@ -328,7 +328,9 @@ impl Writer {
 
     async fn run_timers(&mut self, state: &mut LoopState) {
         if self.is_sync_scheduled && state.synced_at.elapsed() >= self.interval {
-            self.sync_unawaited(&mut state.driver).await;
+            if !mutant!(SkipIntervalFsync) {
+                self.sync_unawaited(&mut state.driver).await;
+            }
             self.is_sync_scheduled = false;
             state.synced_at = now();
         }

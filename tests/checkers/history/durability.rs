@@ -34,6 +34,13 @@ pub enum Event {
         /// Those of `writes` whose partition or shard has lost all its stores.
         without_replicas: BTreeSet<WriteId>,
     },
+    /// A store with `sync = "interval"` has lost the batches since its last fsync.
+    PowerLost {
+        /// The keys that those batches changed.
+        keys: BTreeSet<Key>,
+        /// The writes in them that no primary has any more.
+        writes: BTreeSet<WriteId>,
+    },
     /// A replica of a shard had these writes before its disk returned to a snapshot.
     RolledBack(BTreeSet<WriteId>),
     /// The partitions and shards of these destroyed writes have a replica again, so they need no accepted loss.

@@ -1,7 +1,8 @@
 //! What a store writes to its engine agrees with what is there.
 //!
 //! The simulation audits the engine, and records each of these: a Merkle tree that would be recovered wrongly, a record
-//! that has not seen the versions that it replaces, and a record with another store's actor mark.
+//! that has not seen the versions that it replaces, a record with another store's actor mark, and a batch that waits
+//! longer for its fsync than `storage.sync_interval_ms` allows.
 
 use super::Finding;
 use super::timeline::Timeline;

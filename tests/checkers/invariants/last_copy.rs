@@ -3,6 +3,7 @@
 //! A value may be missing only if:
 //!
 //! - a fault destroyed its last readable copy, and its partition or shard kept a store;
+//! - with `sync = "interval"`, a power loss took it before its fsync, and no primary had it afterwards;
 //! - the operator accepted the loss of its partition or shard; or
 //! - a replica of its shard returned to a snapshot without it, and status reported an abandoned history.
 //!
@@ -25,6 +26,7 @@ use crate::history::{What, WriteId};
 struct Losses {
     stores: usize,
     destroyed: BTreeSet<WriteId>,
+    unsynced: BTreeSet<WriteId>,
     without_replicas: BTreeSet<WriteId>,
     rolled_back: BTreeSet<WriteId>,
     is_history_abandoned: bool,
@@ -34,6 +36,7 @@ struct Losses {
 impl Losses {
     fn excuses(&self, write: &WriteId) -> bool {
         self.accepted.contains(write)
+            || self.unsynced.contains(write)
             || self.destroyed.contains(write) && !self.without_replicas.contains(write)
             || self.is_history_abandoned && self.rolled_back.contains(write)
     }
@@ -54,6 +57,8 @@ struct Writes {
     later_puts: BTreeSet<WriteId>,
     /// Whether a store has returned to a snapshot since that delete.
     may_be_rolled_back: bool,
+    /// How often a store has lost a change of this key before its fsync.
+    power_losses: usize,
     places: Vec<Place>,
 }
 
@@ -66,7 +71,7 @@ impl Writes {
             return Some(format!("{} is read beside the write that replaced it", self.puts[0]));
         }
         if self.may_be_deleted {
-            let must_last = self.delete_quorum.is_some_and(|quorum| losses.stores < quorum)
+            let must_last = self.delete_quorum.is_some_and(|quorum| losses.stores + self.power_losses < quorum)
                 && self.later_puts.is_disjoint(&losses.destroyed)
                 && !(losses.is_history_abandoned && self.may_be_rolled_back);
             return values.first().filter(|_| must_last).map(|value| format!("{value} was deleted, but is read"));
@@ -115,6 +120,12 @@ pub fn check(timeline: &Timeline) -> Vec<Finding> {
                 losses.stores += stores;
                 losses.destroyed.extend(writes);
                 losses.without_replicas.extend(without_replicas);
+            }
+            Event::PowerLost { keys: changed, writes } => {
+                losses.unsynced.extend(writes);
+                for key in changed {
+                    keys.entry(key).or_default().power_losses += 1;
+                }
             }
             Event::RolledBack(writes) => {
                 losses.rolled_back.extend(writes);
@@ -185,6 +196,16 @@ mod tests {
         assert!(!passes(&[Event::RolledBack(ids(&[1]))], &[]));
         assert!(!passes(&[Event::HistoryAbandoned], &[]));
         assert!(passes(&[Event::RolledBack(ids(&[1])), Event::HistoryAbandoned], &[]));
+    }
+
+    #[test]
+    fn a_power_loss_excuses_only_what_it_has_taken() {
+        let lost = |key, writes| Event::PowerLost { keys: [Key::bare(key)].into(), writes: ids(writes) };
+        assert!(passes(&[lost("k", &[1])], &[]));
+        assert!(!passes(&[lost("k", &[])], &[]));
+        let deleted = Event::Deleted { key: Key::bare("k"), position: 0, quorum: 2, is_acknowledged: true };
+        assert!(passes(&[deleted.clone(), lost("k", &[]), lost("k", &[])], &[1]));
+        assert!(!passes(&[deleted, lost("k", &[]), lost("other", &[])], &[1]));
     }
 
     #[test]

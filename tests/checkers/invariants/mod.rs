@@ -16,7 +16,7 @@
 //! | [`strict_recency`] | P6 | with PR + PW > N, a read sees every write acknowledged before it started, and nothing that such a write covered | SwitchBeforeProof, SwitchBeforeAcknowledged, RetireBeforeAcknowledged, AcknowledgeWithWritesInFlight, ReadFromNewOwnersEarly, ReadAddedReplicaEarly, ReportArrivedEarly, ReapUnconditionally |
 //! | [`context_monotonicity`] | P6 | a session's reads are monotonic where its quorums guarantee it | |
 //! | [`convergence`] | P7 | at the end, a key's primaries are identical and no other store has a copy | SkipLastLeaf, TrustChangeLog |
-//! | [`consistent_stores`] | P1, P7 | a recovered Merkle tree, or that of a backup, equals its records; a record covers the one that it replaces, and has no other store's actor mark | CheckpointAheadOfData, IngestOverNewerWrite, IngestActorMark, BackupIgnoresWritesInFlight |
+//! | [`consistent_stores`] | P1, P7 | a recovered Merkle tree, or that of a backup, equals its records; a record covers the one that it replaces, and has no other store's actor mark; a periodic fsync is on time | SkipIntervalFsync, CheckpointAheadOfData, IngestOverNewerWrite, IngestActorMark, BackupIgnoresWritesInFlight |
 //! | [`quorum_honesty`] | P5 | an acknowledged write was durable on W stores, including PW primaries; a failed write is stored nowhere | AnswerBeforeDurable, WriteQuorumInNewSetOnly |
 //! | [`counted_once`] | P8 | a counter's sums are unique, increase and never exceed the possible increments; increments succeed at the end | IgnoreClaims, KeepWhatFailed |
 //! | [`locked_once`] | P8 | two clients never hold a lock at once | |

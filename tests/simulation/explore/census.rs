@@ -143,6 +143,10 @@ impl Census {
         self.keys.borrow_mut().insert(write, key.clone());
     }
 
+    pub fn key_of(&self, write: WriteId) -> Key {
+        self.keys.borrow()[&write].clone()
+    }
+
     pub fn keys(&self) -> BTreeSet<Key> {
         self.keys.borrow().values().cloned().collect()
     }

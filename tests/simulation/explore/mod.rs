@@ -12,7 +12,8 @@
 //! between them, and a third [`tenants`]. One in ten adds [`large_values`], another [`indexes`] and [`panics`], and a
 //! third [`shared_pages`]. A quarter of those kill a single node that does not fsync. Two runs in seven also have an
 //! [`archive`], and three in eleven a [`resharding`]. One run in 44 returns the coordination service to a state from
-//! before its reshardings, and one in twenty ends with [`undo`]. One in 41 is a [`bulk`] load.
+//! before its reshardings, and one in twenty ends with [`undo`]. One in 41 is a [`bulk`] load. About one in ten
+//! has an [`fsync`] interval.
 //!
 //! [`search`] runs fresh seeds in parallel. Any change to the nodes or the plans changes what a seed does in detail.
 
@@ -22,6 +23,7 @@ pub mod census;
 pub mod cluster_clients;
 pub mod databases;
 pub mod durability;
+pub mod fsync;
 pub mod indexes;
 pub mod large_values;
 pub mod lasting;

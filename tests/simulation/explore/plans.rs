@@ -75,6 +75,11 @@ impl Plan {
         if seed % 41 == 1 {
             return Plan::bulk_load(seed);
         }
+        if seed % 23 == 6 {
+            return Plan::power_losses_between_fsyncs(seed);
+        }
+        // The faults that lose a disk's data know only what was fsynced.
+        let plan = if seed % 12 == 8 && !plan.habits.forgetful { plan.with_fsync_interval() } else { plan };
         let mut plan = if matches!(seed % 7, 2 | 5) { plan.with_archive() } else { plan };
         // Certificates would expire, and the other plans have their own use for the databases.
         plan.has_undo = matches!(seed % 40, 12 | 16 | 28) && !plan.has_lasting_faults && !plan.is_locked;
@@ -437,7 +442,7 @@ impl Plan {
 }
 
 /// One to three kinds of bucket for the durability workload.
-fn buckets(rng: &mut StdRng, replication: u8, may_lower_n: bool) -> BTreeMap<String, BucketSettings> {
+pub(super) fn buckets(rng: &mut StdRng, replication: u8, may_lower_n: bool) -> BTreeMap<String, BucketSettings> {
     let ordinary = BucketSettings::default;
     let transactional = BucketSettings { transactions: true, read_lease: rng.random(), ..ordinary() };
     let kinds = [
@@ -486,6 +491,7 @@ pub fn describe(plan: &Plan) -> String {
         ("reaping", plan.grace_ms.is_some()),
         ("automatic removal", plan.auto_remove_ms.is_some()),
         ("slow reads", plan.has_slow_reads),
+        ("fsync interval", plan.fsync_interval_ms.is_some()),
         ("native clients", !plan.habits.characters.is_empty()),
         ("Redis strings", plan.redis.is_some()),
         ("collections", plan.collections.is_some()),
