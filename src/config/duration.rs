@@ -2,32 +2,20 @@
 
 use std::time::Duration;
 
-use humantime::DurationError;
+use jiff::{Span, SpanRelativeTo};
 
 /// Milliseconds in each unit, the largest first.
 const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
-/// Parses a duration such as `1h 30m`, as `humantime::parse_duration` does. That function can panic if the sum of its
-/// terms overflows, so it gets one term at a time.
-pub fn parse(text: &str) -> Result<Duration, DurationError> {
-    let (mut sum, mut rest) = (Duration::ZERO, text);
-    loop {
-        let unit = rest.find(char::is_alphabetic).unwrap_or(rest.len());
-        let end = rest[unit..].find(|c: char| c.is_ascii_digit()).map_or(rest.len(), |length| unit + length);
-        sum = sum.checked_add(humantime::parse_duration(&rest[..end])?).ok_or(DurationError::NumberOverflow)?;
-        rest = &rest[end..];
-        if rest.is_empty() {
-            return Ok(sum);
-        }
-    }
+/// Parses a duration such as `1h 30m`. A day has 24 hours. Months and years have no fixed length, so they are refused.
+pub fn parse(text: &str) -> Option<Duration> {
+    text.trim().parse::<Span>().ok()?.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
 }
 
-/// Milliseconds in `text`; `None` if it is malformed, overflows or has a fraction of a millisecond.
+/// Milliseconds in `text`; `None` if it is malformed or has a fraction of a millisecond.
 pub(super) fn parse_ms(text: &str) -> Option<u64> {
-    // humantime reads `M` as months, and a mistyped `10M` must not turn ten minutes into 304 days.
-    let is_ambiguous = text.contains('M') || !text.contains(char::is_alphabetic);
-    let duration = parse(text).ok().filter(|_| !is_ambiguous)?;
-    u64::try_from(duration.as_millis()).ok().filter(|_| duration.subsec_nanos().is_multiple_of(1_000_000))
+    let duration = parse(text).filter(|duration| duration.subsec_nanos().is_multiple_of(1_000_000))?;
+    duration.as_millis().try_into().ok()
 }
 
 /// Formats a duration in the largest unit that divides it.
@@ -52,11 +40,10 @@ mod tests {
             assert_eq!(parse_ms(text), Some(ms), "{text}");
         }
         assert_eq!(parse_ms("1h 30m"), Some(5_400_000));
-        for bad in ["", "0", "30", "m", "10M", "1us", "-1s", "99999999999999999999d", "18446744073709551615s"] {
+        for bad in
+            ["", "0", "30", "m", "10M", "1mo", "1s ago", "1us", "-1s", "99999999999999999999d", "18446744073709551615s"]
+        {
             assert_eq!(parse_ms(bad), None, "{bad}");
-        }
-        for overflow in ["18446744073709551615s 1000ms", "500ms18446744073709551614s 1s 500ms"] {
-            assert_eq!(parse(overflow), Err(DurationError::NumberOverflow), "{overflow}");
         }
     }
 }

@@ -9,10 +9,10 @@
 //!   sees the pin, or the pinning run sees the new backup.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use jiff::Timestamp;
 use kv_cli_runtime::CliError;
 use kv_core::id::ClusterId;
 use kv_core::sort::ColdSort;
@@ -214,8 +214,8 @@ fn parse_name(name: &str) -> Option<(u64, &str)> {
 }
 
 pub fn rfc3339(at_ms: u64) -> String {
-    const YEAR_10000_MS: u64 = 253_402_300_800_000;
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms.min(YEAR_10000_MS - 1))).to_string()
+    let time = i64::try_from(at_ms / 1000).ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
+    format!("{:.0}", time.unwrap_or(Timestamp::MAX))
 }
 
 fn timestamp(at_ms: u64) -> String {

@@ -62,10 +62,7 @@ impl Demo {
 }
 
 fn parse_delay(text: &str) -> Result<Duration, &'static str> {
-    humantime::parse_duration(text)
-        .ok()
-        .filter(|delay| *delay <= DELAY_MAX)
-        .ok_or("expected a duration from 0ms to 400ms")
+    kv_config::parse_duration(text).filter(|delay| *delay <= DELAY_MAX).ok_or("expected a duration from 0ms to 400ms")
 }
 
 fn run_in(folder: &Path, demo: &Demo, retention: &str) -> io::Result<()> {
