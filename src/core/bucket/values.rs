@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use bytesize::{ParseOptions, Unit};
 use serde::{Deserialize, Serialize};
 
 use super::QuorumSize;
@@ -11,9 +12,6 @@ use crate::shard::SHARDS_MAX;
 /// The value of a property that is not set.
 const NONE: &str = "none";
 const ZONE_BYTES_MAX: usize = 255;
-const BINARY_UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-const DECIMAL_UNITS: [(&str, u64); 6] =
-    [("TB", 1_000_000_000_000), ("GB", 1_000_000_000), ("MB", 1_000_000), ("kB", 1000), ("B", 1), ("", 1)];
 
 /// What happens to concurrent writes of one key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -242,7 +240,7 @@ impl PropertyValue for Option<ImporterId> {
 pub type ByteLimit = Option<u64>;
 
 impl PropertyValue for ByteLimit {
-    const EXPECTED: &str = r#"a whole number above 0 with an optional unit, such as "100MiB" or "2GB", or "none""#;
+    const EXPECTED: &str = r#"a number above 0 with an optional unit, such as "100MiB" or "2GB", or "none""#;
 
     fn parse(text: &str) -> Option<Self> {
         if text.eq_ignore_ascii_case(NONE) { Some(None) } else { parse_size(text).map(Some) }
@@ -255,17 +253,19 @@ impl PropertyValue for ByteLimit {
 
 /// A positive number with an optional unit, such as `64MiB` or `1 GB`.
 pub fn parse_size(text: &str) -> Option<u64> {
-    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let mut units = BINARY_UNITS.into_iter().chain(DECIMAL_UNITS);
-    let (_, factor) = units.find(|(name, _)| name.eq_ignore_ascii_case(unit.trim_start()))?;
-    digits.parse::<u64>().ok()?.checked_mul(factor).filter(|bytes| *bytes > 0)
+    // `1M` could be decimal or binary. The parser saturates where a size overflows.
+    let size = ParseOptions::default().reject_short_units().parse(text).ok()?;
+    Some(size.as_u64()).filter(|bytes| (1..u64::MAX).contains(bytes))
 }
 
-/// Exact, in the largest unit that divides the size.
+/// Exact, in the largest unit that divides the size, because the text is parsed again.
 fn format_size(bytes: u64) -> String {
-    let units = BINARY_UNITS.into_iter().chain(DECIMAL_UNITS).filter(|(_, factor)| bytes.is_multiple_of(*factor));
-    let (unit, factor) = units.max_by_key(|(_, factor)| *factor).unwrap_or(("", 1));
-    format!("{}{unit}", bytes / factor)
+    use Unit::{GibiByte, GigaByte, KibiByte, KiloByte, MebiByte, MegaByte, TebiByte, TeraByte};
+    let units = [TebiByte, TeraByte, GibiByte, GigaByte, MebiByte, MegaByte, KibiByte, KiloByte];
+    match units.into_iter().find(|unit| bytes.is_multiple_of(unit.bytes())) {
+        Some(unit) => format!("{}{}", bytes / unit.bytes(), unit.symbol()),
+        None => bytes.to_string(),
+    }
 }
 
 #[cfg(test)]
@@ -277,7 +277,8 @@ mod tests {
         for (text, bytes) in [("100MiB", 100 << 20), ("2GB", 2_000_000_000), ("1025", 1025)] {
             assert_eq!((parse_size(&text.to_lowercase()), format_size(bytes)), (Some(bytes), text.into()));
         }
-        for wrong in ["", "0", "-1", "1.5GiB", "MiB", "1M", "16777216TiB"] {
+        assert_eq!(parse_size("1.5 GiB"), Some(3 << 29));
+        for wrong in ["", "0", "-1", "MiB", "1M", "16777216TiB"] {
             assert_eq!(parse_size(wrong), None, "{wrong}");
         }
     }

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::fmt::{self, Write};
 use std::io::{self, Write as _};
 
+use bytesize::ByteSize;
 pub use kv_diagnostics::advice::format::{count, is_control, quoted};
 
 /// Escapes all control characters, including line breaks.
@@ -62,13 +63,7 @@ pub fn note(line: impl fmt::Display) {
 }
 
 pub fn bytes(bytes: u64) -> String {
-    let units = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let power = (0..units.len() - 1).find(|&p| bytes >> (10 * p) < 1024).unwrap_or(units.len() - 1);
-    if power == 0 {
-        format!("{bytes} B")
-    } else {
-        format!("{:.1} {}", bytes as f64 / (1u64 << (10 * power)) as f64, units[power])
-    }
+    ByteSize(bytes).to_string()
 }
 
 #[cfg(test)]
