@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use comfy_table::{ColumnConstraint, presets};
 use kv_cli_runtime::text;
 use kv_core::id::StoreId;
 
@@ -10,7 +11,9 @@ pub use kv_cli_runtime::text::bytes;
 pub use kv_diagnostics::advice::format::{micros, millis, uptime};
 
 /// Spaces between columns.
-const GAP: usize = 2;
+const GAP: u16 = 2;
+/// Takes the place of a cell that spans columns, which must not widen its own. Escaped text never contains it.
+const SPAN: &str = "\0";
 
 struct Row {
     cells: Vec<String>,
@@ -62,35 +65,40 @@ impl Table {
     /// Returns each line with its alert flag, and the headings of the columns that were hidden to fit `width`.
     pub fn fitted(&self, width: usize) -> (Vec<(String, bool)>, Vec<&str>) {
         let headings = &self.rows[0].cells;
-        let widths: Vec<usize> = (0..headings.len()).map(|column| self.width(column)).collect();
-        let mut shown: Vec<usize> = (0..headings.len()).collect();
+        let mut table = comfy_table::Table::new();
+        table.load_style(presets::NOTHING);
+        for row in &self.rows {
+            let mut cells = Vec::from_iter(row.cells.iter().map(String::as_str).take(headings.len()));
+            if (1..headings.len()).contains(&cells.len()) {
+                cells[row.cells.len() - 1] = SPAN;
+            }
+            table.add_row(cells);
+        }
+        for column in table.column_iter_mut() {
+            column.set_padding((0, GAP));
+        }
         let mut hidden = vec![];
         for &(_, column) in &self.optional {
-            if shown.iter().map(|column| widths[*column] + GAP).sum::<usize>() <= width + GAP {
+            let widths = table.column_iter().zip(table.column_max_content_widths());
+            let shown = widths.filter(|(column, _)| !column.is_hidden());
+            let needed: usize = shown.map(|(_, width)| usize::from(width) + usize::from(GAP)).sum();
+            if needed <= width.saturating_add(GAP.into()) {
                 break;
             }
-            shown.retain(|shown| *shown != column);
+            table.column_mut(column).expect("each heading has a column").set_constraint(ColumnConstraint::Hidden);
             hidden.push(headings[column].as_str());
         }
-        let line = |row: &Row| {
-            let cells = shown
-                .iter()
-                .filter_map(|&column| Some(format!("{:width$}", row.cells.get(column)?, width = widths[column])));
-            (cells.collect::<Vec<_>>().join("  ").trim_end().to_string(), row.is_alert)
-        };
-        (self.rows.iter().map(line).collect(), hidden)
-    }
-
-    fn width(&self, column: usize) -> usize {
-        let spans = |row: &Row| row.cells.len() < self.rows[0].cells.len() && column + 1 == row.cells.len();
-        let cells = self.rows.iter().filter(|row| !spans(row)).filter_map(|row| row.cells.get(column));
-        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+        let lines = table.lines().zip(&self.rows).map(|(line, row)| {
+            let last = row.cells.last().map_or("", String::as_str);
+            (line.replace(SPAN, last).trim_end().to_string(), row.is_alert)
+        });
+        (lines.collect(), hidden)
     }
 }
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        let lines: Vec<String> = self.fitted(usize::MAX - GAP).0.into_iter().map(|(line, _)| line).collect();
+        let lines: Vec<String> = self.fitted(usize::MAX).0.into_iter().map(|(line, _)| line).collect();
         f.write_str(&lines.join("\n"))
     }
 }
@@ -118,6 +126,13 @@ mod tests {
         table.row(["1".into(), "up".into()]);
         table.row(["1000000".into(), "down".into()]);
         assert_eq!(table.to_string(), "NODE     STATE\n1        up\n1000000  down");
+    }
+
+    #[test]
+    fn a_wide_character_takes_two_columns() {
+        let mut table = Table::new(["ZONE", "NODE"]);
+        table.row(["東京都".into(), "1".into()]);
+        assert_eq!(table.to_string(), "ZONE    NODE\n東京都  1");
     }
 
     #[test]
