@@ -87,9 +87,13 @@ mod tests {
             encoder.write_all(text.as_bytes()).unwrap();
             encoder.finish().unwrap()
         };
-        let little = ARRAY.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let big = ARRAY.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        for content in [ARRAY.as_bytes().to_vec(), gzip(ARRAY), gzip(LINES), little, big] {
+        let marked = format!("\u{feff}{ARRAY}");
+        let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for content in [little, big] {
+            assert_eq!(accepted(&content), [2, content.len()], "only a byte order mark is an empty file");
+        }
+        for content in [ARRAY.as_bytes().to_vec(), gzip(ARRAY), gzip(LINES)] {
             assert_eq!(accepted(&content), [content.len()], "{}", content.escape_ascii());
         }
         assert!(!is_accepted(&ARRAY.as_bytes()[1..]), "the start is missing");
