@@ -228,6 +228,31 @@ async fn keys_may_have_slashes_wherever_they_are() {
 }
 
 #[tokio::test]
+async fn only_a_listed_origin_may_send_requests_and_read_the_responses() {
+    let allow_origin = |config: &mut Config| config.node.http.cors_origins = vec!["https://shop.example".into()];
+    let (_cluster, _, [http, ..]) = in_process::start(allow_origin).await;
+    let key = "/buckets/b/keys/k";
+    let listed = "Origin: https://shop.example";
+    let method = "Access-Control-Request-Method: PUT";
+
+    let preflight = http.ask("OPTIONS", key, &[listed, method, "Access-Control-Request-Headers: if-match"], "").await;
+    assert_eq!(preflight.status, 200);
+    assert_eq!(preflight.header("access-control-allow-origin").unwrap(), "https://shop.example");
+    assert_eq!(preflight.header("access-control-allow-headers").unwrap(), "if-match");
+    assert_eq!(http.put(key, &[listed], "listed").await.status, 204);
+
+    let other = "Origin: https://other.example";
+    assert_eq!(http.ask("OPTIONS", key, &[other, method], "").await.status, 403);
+    assert_eq!(http.put(key, &[other], "other").await.status, 403);
+
+    let read = http.ask("GET", key, &[listed], "").await;
+    assert_eq!(read.text(), "listed");
+    assert_eq!(read.header("access-control-allow-origin").unwrap(), "https://shop.example");
+    assert!(read.header("access-control-expose-headers").unwrap().contains("x-riak-vclock"));
+    assert!(read.header("access-control-allow-credentials").is_none());
+}
+
+#[tokio::test]
 async fn an_anonymous_request_must_name_a_host_that_a_page_cannot_rebind() {
     let allow_origin = |config: &mut Config| config.node.http.cors_origins = vec!["https://proxy.example".into()];
     let (_cluster, resp, [http, ..]) = in_process::start(allow_origin).await;

@@ -2,22 +2,19 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use actix_web::http::header::{self, HeaderMap, HeaderName, HttpDate};
+use actix_web::http::header::{self, HeaderMap, HeaderName, HttpDate, from_comma_delimited};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Conditions {
-    matches: Option<Tags>,
-    none_matches: Option<Tags>,
+    matches: Tags,
+    none_matches: Tags,
     modified_since: Option<SystemTime>,
     unmodified_since: Option<SystemTime>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
-enum Tags {
-    /// `*`, which matches any value.
-    Any,
-    Some(Vec<String>),
-}
+/// Entity tags as they were sent, or `*`. Empty if the header is absent.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Tags(Vec<String>);
 
 /// What preconditions are compared with.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,8 +57,8 @@ impl Conditions {
         // HTTP dates have a resolution of one second.
         let modified = current.map(|current| UNIX_EPOCH + Duration::from_secs(current.modified_ms / 1000));
         let unchanged = |header| if is_read { Verdict::NotModified } else { Verdict::Failed(header) };
-        if let Some(tags) = &self.matches {
-            if !tags.matches(current) {
+        if !self.matches.0.is_empty() {
+            if !self.matches.include(current) {
                 return Verdict::Failed("If-Match");
             }
         } else if let (Some(since), Some(modified)) = (self.unmodified_since, modified)
@@ -69,8 +66,8 @@ impl Conditions {
         {
             return Verdict::Failed("If-Unmodified-Since");
         }
-        if let Some(tags) = &self.none_matches {
-            if tags.matches(current) {
+        if !self.none_matches.0.is_empty() {
+            if self.none_matches.include(current) {
                 return unchanged("If-None-Match");
             }
         } else if let (Some(since), Some(modified)) = (self.modified_since, modified)
@@ -83,24 +80,14 @@ impl Conditions {
 }
 
 impl Tags {
-    fn of(headers: &HeaderMap, name: HeaderName) -> Option<Tags> {
-        let mut tags = vec![];
-        for line in headers.get_all(name) {
-            for tag in line.to_str().ok()?.split(',').map(str::trim).filter(|tag| !tag.is_empty()) {
-                if tag == "*" {
-                    return Some(Tags::Any);
-                }
-                tags.push(tag.trim_start_matches("W/").trim_matches('"').to_string());
-            }
-        }
-        (!tags.is_empty()).then_some(Tags::Some(tags))
+    fn of(headers: &HeaderMap, name: HeaderName) -> Tags {
+        Tags(from_comma_delimited(headers.get_all(name)).unwrap_or_default())
     }
 
-    fn matches(&self, current: Option<&Validators>) -> bool {
-        current.is_some_and(|current| match self {
-            Tags::Any => true,
-            Tags::Some(tags) => tags.contains(&current.etag),
-        })
+    /// The parts of a multipart response have tags without quotes, which actix-web's `EntityTag` would ignore.
+    fn include(&self, current: Option<&Validators>) -> bool {
+        let Some(current) = current else { return false };
+        self.0.iter().any(|tag| tag == "*" || tag.trim_start_matches("W/").trim_matches('"') == current.etag)
     }
 }
 
@@ -129,6 +116,7 @@ mod tests {
     fn each_header_by_itself() {
         for (name, value, expected) in [
             ("if-match", "\"b\", \"a\"", [Met, Met, Failed("If-Match")]),
+            ("if-match", "a", [Met, Met, Failed("If-Match")]),
             ("if-match", "*", [Met, Met, Failed("If-Match")]),
             ("if-match", "b", [Failed("If-Match"), Failed("If-Match"), Failed("If-Match")]),
             ("if-none-match", "*", [NotModified, Failed("If-None-Match"), Met]),

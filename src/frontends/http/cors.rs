@@ -3,25 +3,47 @@
 //! Browsers send `Origin` with every request that can change data, so requests without it pass. Other origins than the
 //! node's own must be listed in `http.cors_origins`.
 
-use actix_web::body::MessageBody;
-use actix_web::dev::{ServiceRequest, ServiceResponse};
-use actix_web::http::header::{self, HeaderMap, HeaderValue};
-use actix_web::http::{Method, StatusCode};
-use actix_web::middleware::Next;
-use actix_web::{Error, HttpResponse, ResponseError, web};
+use actix_cors::Cors;
+use actix_web::http::StatusCode;
+use actix_web::http::header::{self, HeaderMap};
+use actix_web::middleware::Condition;
 
-use super::error::HttpError;
+use super::error::{HttpError, HttpResult};
 
-const METHODS: &str = "GET, HEAD, POST, PUT, DELETE";
+const METHODS: [&str; 5] = ["GET", "HEAD", "POST", "PUT", "DELETE"];
 /// How long a browser may cache a preflight response.
-const MAX_AGE_S: &str = "600";
+const MAX_AGE_S: usize = 600;
 
 /// The allowed origins.
+#[derive(Clone)]
 pub struct Origins(pub Vec<String>);
 
 impl Origins {
     fn allow(&self, origin: &str) -> bool {
         self.0.iter().any(|allowed| allowed == "*" || allowed.eq_ignore_ascii_case(origin))
+    }
+
+    /// Refuses other origins. [`Origins::middleware`] alone would run the request, and only hide its response.
+    pub fn check(&self, headers: &HeaderMap) -> HttpResult<()> {
+        let Some(origin) = headers.get(header::ORIGIN) else { return Ok(()) };
+        let origin = origin.to_str().unwrap_or_default();
+        if self.allow(origin) || is_same_origin(origin, headers) {
+            return Ok(());
+        }
+        let reason = format!("origin {origin} is not allowed; add it to [http] cors_origins");
+        Err(HttpError::new(StatusCode::FORBIDDEN, reason))
+    }
+
+    /// Answers preflight requests, and lets the allowed origins read responses.
+    pub fn middleware(&self) -> Condition<Cors> {
+        let origins = self.clone();
+        let cors = Cors::default()
+            .allowed_origin_fn(move |origin, _| origins.allow(origin.to_str().unwrap_or_default()))
+            .allowed_methods(METHODS)
+            .allow_any_header()
+            .expose_any_header()
+            .max_age(MAX_AGE_S);
+        Condition::new(!self.0.is_empty(), cors)
     }
 }
 
@@ -31,48 +53,10 @@ pub fn is_same_origin(origin: &str, headers: &HeaderMap) -> bool {
     origin.split_once("://").is_some_and(|(_, authority)| host == Some(authority))
 }
 
-/// Middleware that rejects other origins and adds CORS headers for allowed ones.
-pub async fn guard(
-    origins: web::Data<Origins>,
-    request: ServiceRequest,
-    next: Next<impl MessageBody + 'static>,
-) -> Result<ServiceResponse<impl MessageBody>, Error> {
-    let Some(origin) = request.headers().get(header::ORIGIN).cloned() else {
-        return Ok(next.call(request).await?.map_into_left_body());
-    };
-    let name = origin.to_str().unwrap_or_default();
-    if !origins.allow(name) {
-        if is_same_origin(name, request.headers()) {
-            return Ok(next.call(request).await?.map_into_left_body());
-        }
-        let reason = format!("origin {name} is not allowed; add it to [http] cors_origins");
-        let error = HttpError::new(StatusCode::FORBIDDEN, reason).error_response();
-        return Ok(request.into_response(error).map_into_right_body());
-    }
-    let is_preflight = request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
-    let mut response = if request.method() == Method::OPTIONS && is_preflight {
-        let wanted = request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
-        let mut allowed = HttpResponse::NoContent();
-        allowed.insert_header((header::ACCESS_CONTROL_ALLOW_METHODS, METHODS));
-        allowed.insert_header((header::ACCESS_CONTROL_MAX_AGE, MAX_AGE_S));
-        if let Some(wanted) = wanted {
-            allowed.insert_header((header::ACCESS_CONTROL_ALLOW_HEADERS, wanted));
-        }
-        request.into_response(allowed.finish()).map_into_right_body()
-    } else {
-        next.call(request).await?.map_into_left_body()
-    };
-    let headers = response.headers_mut();
-    let names: Vec<&str> = headers.keys().map(|name| name.as_str()).collect();
-    let exposed = HeaderValue::from_str(&names.join(", ")).expect("names of headers are text");
-    headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
-    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    headers.append(header::VARY, HeaderValue::from_static("Origin"));
-    Ok(response)
-}
-
 #[cfg(test)]
 mod tests {
+    use actix_web::http::header::HeaderValue;
+
     use super::*;
 
     #[test]

@@ -18,7 +18,7 @@ use kv_core::key::Key;
 use kv_core::request::Value;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::accept::Accept;
+use super::accept::{plain_text_quality, quality};
 use super::conditions::Validators;
 use super::error::{HttpError, HttpResult};
 use super::header_case::capitalized;
@@ -156,8 +156,7 @@ fn date(ms: u64) -> HttpDate {
 
 /// On a tie, the client gets the list of tags.
 fn prefers_multipart(headers: &HeaderMap) -> bool {
-    let accept = Accept::of(headers);
-    accept.quality("multipart", "mixed") > accept.quality("text", "plain")
+    quality(headers, &["multipart/mixed", "multipart/*", "*/*"]) > plain_text_quality(headers)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use actix_web::body::MessageBody;
 use actix_web::dev::{AppConfig, ServiceRequest, ServiceResponse};
 use actix_web::middleware::{Next, from_fn};
 use actix_web::web::Data;
-use actix_web::{App, Error};
+use actix_web::{App, Error, ResponseError};
 use kv_listener::{Accepted, Frontend};
 use kv_node::clients::access::{Caller, PortPolicy};
 use kv_node::runtime::tasks;
@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, watch};
 use super::auth::{self, ConnectionAuth};
 use super::backend::{Backend, ConnectionPermit};
 use super::console::History;
-use super::cors::{self, Origins};
+use super::cors::Origins;
 use super::header_case;
 use super::host::Hosts;
 use super::readiness::Readiness;
@@ -65,10 +65,10 @@ impl Worker {
             .app_data(Data::new(Backend::new(frontend.clone(), index)))
             .app_data(readiness)
             .app_data(history)
-            .app_data(origins)
+            .app_data(origins.clone())
             .app_data(hosts)
-            .wrap(from_fn(cors::guard))
-            .wrap(from_fn(finish_response))
+            .wrap(origins.middleware())
+            .wrap(from_fn(guard_and_finish))
             .configure(routes);
         // The service has no parameter for a connection's state. It asks for that within `call`.
         let next_auth = Rc::new(Cell::new(None::<ConnectionAuth>));
@@ -103,12 +103,16 @@ impl Worker {
     }
 }
 
-/// One middleware does both, because each costs every request an allocation.
-async fn finish_response(
+/// One middleware does all three, because each costs every request an allocation.
+async fn guard_and_finish(
+    origins: Data<Origins>,
     request: ServiceRequest,
-    next: Next<impl MessageBody>,
+    next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<impl MessageBody>, Error> {
-    let mut response = next.call(request).await?;
+    let mut response = match origins.check(request.headers()) {
+        Ok(()) => next.call(request).await?.map_into_left_body(),
+        Err(error) => request.into_response(error.error_response()).map_into_right_body(),
+    };
     auth::close_unauthenticated(&mut response);
     header_case::capitalize(&mut response);
     Ok(response)

@@ -10,13 +10,13 @@ mod gauges;
 mod impairment;
 mod snapshot;
 
-use actix_web::http::header::HeaderMap;
+use actix_web::http::header::{HeaderMap, Quality};
 use actix_web::{HttpRequest, HttpResponse, web};
 use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::registry::Registry;
 
 use self::snapshot::Snapshot;
-use super::accept::Accept;
+use super::accept::{plain_text_quality, quality};
 use super::backend::Backend;
 use super::error::HttpResult;
 use crate::auth::Authenticated;
@@ -43,10 +43,8 @@ pub async fn metrics(
 
 /// OpenMetrics must be named explicitly, because a client that accepts `*/*` may not understand it.
 fn asks_for_open_metrics(headers: &HeaderMap) -> bool {
-    let accept = Accept::of(headers);
-    let plain = accept.quality("text", "plain");
-    let open = accept.without_wildcards().quality("application", "openmetrics-text");
-    open > 0 && open >= plain
+    let open = quality(headers, &["application/openmetrics-text"]);
+    open > Quality::ZERO && open >= plain_text_quality(headers)
 }
 
 #[cfg(test)]
