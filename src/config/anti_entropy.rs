@@ -1,30 +1,36 @@
 //! The `[anti_entropy]` section.
 
 use kv_core::anti_entropy::QuietHours;
+use serde::{Deserialize, Deserializer};
 
 use super::complaint::Complaint;
 use super::problem::Problems;
 use super::source::Source;
-use super::table::Table;
-
-const INTERVAL_MS_MAX: i64 = 365 * 86_400_000;
+use super::values::{TIB, YEAR_MS, optional, within};
 
 /// When and how fast a node compares its partitions with the other primaries.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct AntiEntropyConfig {
     /// When false, the node still answers other nodes and runs repairs that an operator requests.
     pub enabled: bool,
     /// Period in which each partition that the node leads is compared once with each other primary.
+    #[serde(deserialize_with = "within::<_, _, 1, YEAR_MS>")]
     pub interval_ms: u64,
     /// Period in which all local data is read and verified once.
+    #[serde(deserialize_with = "within::<_, _, 1, YEAR_MS>")]
     pub verify_interval_ms: u64,
     /// Rate limit while the node is idle. It drops to as little as a tenth under load.
+    #[serde(deserialize_with = "within::<_, _, 1, TIB>")]
     pub bytes_per_s_max: u64,
     /// Rate limit of key comparisons, reduced in the same way.
+    #[serde(deserialize_with = "within::<_, _, 1, { 1 << 40 }>")]
     pub keys_per_s_max: u64,
     /// Partitions compared concurrently, each with one page in flight.
+    #[serde(deserialize_with = "within::<_, _, 1, 1024>")]
     pub at_once_max: u16,
     /// Daily UTC window without scheduled rounds. Partitions that need repair and requested repairs are exempt.
+    #[serde(deserialize_with = "quiet_hours")]
     pub quiet_hours: Option<QuietHours>,
 }
 
@@ -43,25 +49,6 @@ impl Default for AntiEntropyConfig {
 }
 
 impl AntiEntropyConfig {
-    pub(super) fn read(&mut self, table: &mut Table) {
-        let interval = 1..=INTERVAL_MS_MAX;
-        table.flag("enabled", &mut self.enabled);
-        table.number("interval_ms", &mut self.interval_ms, interval.clone(), "a number of milliseconds");
-        table.number("verify_interval_ms", &mut self.verify_interval_ms, interval, "a number of milliseconds");
-        table.number("bytes_per_s_max", &mut self.bytes_per_s_max, 1..=1 << 40, "a number of bytes per second");
-        table.number("keys_per_s_max", &mut self.keys_per_s_max, 1..=1 << 40, "a number of keys per second");
-        table.number("at_once_max", &mut self.at_once_max, 1..=1024, "a number of partitions");
-        table.value(
-            "quiet_hours",
-            &mut self.quiet_hours,
-            "\"none\" or a UTC time range, as in \"22:00-06:00\"",
-            |value| match value.as_str()? {
-                "none" => Some(None),
-                hours => hours.parse().ok().map(Some),
-            },
-        );
-    }
-
     pub(super) fn check(&self, source: &Source, problems: &mut Problems) {
         let (value, limit) = (self.interval_ms, self.verify_interval_ms);
         if value > limit {
@@ -69,4 +56,8 @@ impl AntiEntropyConfig {
             problems.push(source.problem("anti_entropy.interval_ms", Complaint::Above { value, bound, limit }));
         }
     }
+}
+
+fn quiet_hours<'de, D: Deserializer<'de>>(from: D) -> Result<Option<QuietHours>, D::Error> {
+    optional(from, "none", "a UTC time range, as in \"22:00-06:00\"", |value| value.as_str()?.parse().ok())
 }

@@ -1,40 +1,59 @@
 //! The `[buckets.NAME]` tables. Other buckets inherit from `default` what they do not set.
 
-use kv_core::bucket::{BadSettings, BucketMap, BucketSettings, PROPERTIES, PropertyChanges};
+use std::collections::BTreeMap;
+
+use kv_core::bucket::{BadSettings, BucketMap, BucketSettings, Property, PropertyChanges};
 use kv_core::database::DatabaseZero;
 use kv_core::key::DEFAULT_BUCKET;
-use toml::de::DeValue;
+use toml::{Table, Value};
 
 use super::cluster::ClusterConfig;
 use super::complaint::Complaint;
 use super::problem::Problems;
 use super::source::Source;
-use super::table::Table;
+
+/// The properties of each bucket, as they are written.
+pub(super) type BucketTables = BTreeMap<String, Table>;
 
 /// `transactional_databases` is the value of that key, if the cluster file has it.
-pub(super) fn read(buckets: &mut BucketMap, transactional_databases: Option<bool>, table: &mut Table) {
-    let default = default_bucket(&read_changes(DEFAULT_BUCKET, table), transactional_databases);
-    for name in table.keys_left() {
-        let mut changes = read_changes(&name, table);
+pub(super) fn resolve(
+    tables: &BucketTables,
+    transactional_databases: Option<bool>,
+    source: &Source,
+    problems: &mut Problems,
+) -> BucketMap {
+    let mut changes_of = |name: &str| {
+        let mut changes = PropertyChanges::default();
+        for (key, value) in tables.get(name).into_iter().flatten() {
+            if let Err(complaint) = add(&mut changes, key, value) {
+                problems.push(source.problem(format!("buckets.{name}.{key}"), complaint));
+            }
+        }
+        changes
+    };
+    let default = default_bucket(&changes_of(DEFAULT_BUCKET), transactional_databases);
+    let mut buckets = BucketMap::new();
+    for name in tables.keys().filter(|name| *name != DEFAULT_BUCKET) {
+        let mut changes = changes_of(name);
         if default.database_zero.database_of(name.as_bytes()).is_some() {
             changes = changes.for_database();
         }
         let transactions = changes.transactions().unwrap_or(default.creates_on_demand(name.as_bytes()));
-        buckets.insert(name, changes.apply(default.inherited().with_transactions(transactions), transactions));
+        buckets.insert(name.clone(), changes.apply(default.inherited().with_transactions(transactions), transactions));
     }
     buckets.insert(DEFAULT_BUCKET.into(), default);
+    buckets
 }
 
-fn read_changes(name: &str, table: &mut Table) -> PropertyChanges {
-    let mut changes = PropertyChanges::default();
-    table.section(name, |table| {
-        for property in PROPERTIES {
-            table.value(property.name, &mut (), property.expected, |value| {
-                changes.add(property.name, &text_of(value)?).ok()
-            });
-        }
-    });
-    changes
+fn add(changes: &mut PropertyChanges, key: &str, value: &Value) -> Result<(), Complaint> {
+    let property = Property::named(key).map_err(|unknown| Complaint::Invalid(unknown.to_string()))?;
+    let invalid = || Complaint::unexpected(value, property.expected);
+    let text = match value {
+        Value::String(text) => text.clone(),
+        Value::Integer(0..) | Value::Boolean(_) => value.to_string(),
+        _ => return Err(invalid()),
+    };
+    changes.add(key, &text).map_err(|_| invalid())
 }
 
 /// The bucket `default`, which also has the properties of all Redis databases.
@@ -52,19 +71,11 @@ fn default_bucket(changes: &PropertyChanges, transactional_databases: Option<boo
     changes.apply(initial, changes.transactions().or(transactional_databases).unwrap_or(false))
 }
 
-fn text_of(value: &DeValue) -> Option<String> {
-    match value {
-        DeValue::Integer(digits) => Some(u64::from_str_radix(digits.as_str(), digits.radix()).ok()?.to_string()),
-        DeValue::Boolean(flag) => Some(flag.to_string()),
-        word => word.as_str().map(String::from),
-    }
-}
-
-pub(super) fn check(buckets: &BucketMap, cluster: &ClusterConfig, source: &Source, problems: &mut Problems) {
-    if buckets.contains_key("") {
+pub(super) fn check(cluster: &ClusterConfig, source: &Source, problems: &mut Problems) {
+    if cluster.buckets.contains_key("") {
         problems.push(source.problem("buckets.", Complaint::BucketNameEmpty));
     }
-    for (name, bucket) in buckets {
+    for (name, bucket) in &cluster.buckets {
         let is_unknown = |zone: &&String| bucket.transactions && cluster.nodes.iter().all(|node| node.zone != **zone);
         let unknown_zone = bucket.leader_zone.iter().filter(is_unknown).map(|zone| {
             ("leader_zone", Complaint::unexpected(format!("{zone:?}"), "the zone of one of the nodes, or \"none\""))

@@ -1,25 +1,21 @@
 //! The cluster file, `cluster.toml`.
 
-use std::collections::BTreeMap;
-use std::sync::LazyLock;
-
-use kv_core::bucket::BucketMap;
-use kv_core::compat::{Bucket, encode_buckets};
+use kv_core::bucket::{BucketMap, BucketSettings};
 use kv_core::id::NodeId;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::ring::{PARTITIONS_DEFAULT, PARTITIONS_MAX, REPLICATION_DEFAULT};
 use kv_wire::servers::{is_same_place, split_address};
+use serde::Deserialize;
 
-use super::buckets;
+use super::buckets::{self, BucketTables};
 use super::complaint::Complaint;
 use super::coordination::CoordinationConfig;
+use super::layer::{self, Assignment};
 use super::problem::Problems;
 use super::source::Source;
-use super::table::Table;
+use super::values::{node_id, some_within, text, within};
 
-pub(super) const WEIGHT_MAX: i64 = 10_000;
-pub(super) const ZONE_DEFAULT: &str = "default";
-pub(super) const WEIGHT_DEFAULT: u32 = 100;
+pub(super) const WEIGHT_MAX: u64 = 10_000;
 
 /// The initial state of a cluster, identical on every node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,27 +28,48 @@ pub struct ClusterConfig {
     pub replication: u8,
     /// In file order.
     pub nodes: Vec<NodeEntry>,
-    /// Use [`ClusterConfig::bucket`] for lookups, which applies the defaults.
-    pub buckets: BTreeMap<String, Bucket>,
+    /// `default`, and the buckets that have their own table.
+    pub buckets: BucketMap,
     pub coordination: CoordinationConfig,
 }
 
+/// The keys as they are written, before buckets have inherited their properties.
+#[derive(Deserialize, Default)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
+struct ClusterFile {
+    #[serde(deserialize_with = "text")]
+    name: String,
+    #[serde(deserialize_with = "some_within::<_, _, 1, { PARTITIONS_MAX as u64 }>")]
+    partitions: Option<u32>,
+    #[serde(deserialize_with = "some_within::<_, _, 1, 255>")]
+    replication: Option<u8>,
+    transactional_databases: Option<bool>,
+    nodes: Vec<NodeEntry>,
+    buckets: BucketTables,
+    coordination: CoordinationConfig,
+}
+
 /// One `[[nodes]]` table.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table")]
 pub struct NodeEntry {
+    #[serde(deserialize_with = "node_id")]
     pub id: NodeId,
     /// The `host:port` that others dial. A host name is resolved again on each reconnect.
+    #[serde(deserialize_with = "text")]
     pub address: String,
     /// A failure domain. A partition's replicas are spread over zones.
+    #[serde(default = "default_zone", deserialize_with = "text")]
     pub zone: String,
     /// Relative share of the partitions. With 0 the node is only a fallback.
+    #[serde(default = "default_weight", deserialize_with = "within::<_, _, 0, WEIGHT_MAX>")]
     pub weight: u32,
 }
 
 impl NodeEntry {
     /// An entry with the default zone and weight.
     pub fn new(id: NodeId, address: impl Into<String>) -> NodeEntry {
-        NodeEntry { id, address: address.into(), zone: ZONE_DEFAULT.into(), weight: WEIGHT_DEFAULT }
+        NodeEntry { id, address: address.into(), zone: default_zone(), weight: default_weight() }
     }
 }
 
@@ -64,7 +81,7 @@ impl Default for ClusterConfig {
             partitions: PARTITIONS_DEFAULT,
             replication: REPLICATION_DEFAULT,
             nodes: (1..=3).map(|id| NodeEntry::new(NodeId(id), format!("127.0.0.1:{}", 7999 + id))).collect(),
-            buckets: BTreeMap::from([(DEFAULT_BUCKET.into(), Bucket::default())]),
+            buckets: [(DEFAULT_BUCKET.into(), BucketSettings::of_new_cluster())].into(),
             coordination: CoordinationConfig::default(),
         }
     }
@@ -76,35 +93,30 @@ impl ClusterConfig {
         ClusterConfig { name: String::new(), nodes: Vec::new(), ..ClusterConfig::default() }
     }
 
-    /// A bucket's properties: its own, else those of `default`, else the built-in ones.
-    ///
-    /// `transactions` is not inherited, so it applies only if `buckets` has `name`. [`kv_core::bucket::Buckets`]
-    /// resolves that too.
-    pub fn bucket(&self, name: &[u8]) -> &Bucket {
-        static BUILT_IN: LazyLock<Bucket> = LazyLock::new(Bucket::default);
-        let own = std::str::from_utf8(name).ok().and_then(|name| self.buckets.get(name));
-        own.or_else(|| self.buckets.get(DEFAULT_BUCKET)).unwrap_or(&BUILT_IN)
-    }
-
     pub fn node(&self, id: NodeId) -> Option<&NodeEntry> {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    pub(super) fn read(&mut self, buckets: &mut BucketMap, table: &mut Table) {
-        table.text("name", &mut self.name);
-        table.require("name", "a cluster name, identical on every node");
-        table.number("partitions", &mut self.partitions, 1..=PARTITIONS_MAX.into(), "a power of two");
-        table.number("replication", &mut self.replication, 1..=255, "a number of replicas");
-        self.nodes.clear();
-        table.sections("nodes", |_, entry| self.nodes.push(read_node(entry)));
-        let mut transactional = None;
-        table.value("transactional_databases", &mut transactional, "true or false", |value| value.as_bool().map(Some));
-        table.section("buckets", |table| buckets::read(buckets, transactional, table));
-        self.buckets = encode_buckets(buckets);
-        table.section("coordination", |table| self.coordination.read(table));
+    /// Reads and validates a cluster file, and the keys that replace its own.
+    pub(super) fn read(text: &str, keys: &[Assignment], mut source: Source) -> Result<ClusterConfig, Problems> {
+        let file: ClusterFile = layer::read(text, keys, &mut source)?;
+        let mut problems = Problems::default();
+        let cluster = ClusterConfig {
+            name: file.name,
+            partitions: file.partitions.unwrap_or(PARTITIONS_DEFAULT),
+            replication: file.replication.unwrap_or(REPLICATION_DEFAULT),
+            nodes: file.nodes,
+            buckets: buckets::resolve(&file.buckets, file.transactional_databases, &source, &mut problems),
+            coordination: file.coordination,
+        };
+        cluster.check(&source, &mut problems);
+        if problems.is_empty() { Ok(cluster) } else { Err(problems) }
     }
 
-    pub(super) fn check(&self, buckets: &BucketMap, source: &Source, problems: &mut Problems) {
+    fn check(&self, source: &Source, problems: &mut Problems) {
+        if !source.has("name") {
+            problems.push(source.problem("name", Complaint::Missing("a cluster name, identical on every node")));
+        }
         if !self.partitions.is_power_of_two() {
             let above = self.partitions.next_power_of_two();
             let complaint = Complaint::NotPowerOfTwo { partitions: self.partitions, below: above / 2, above };
@@ -119,7 +131,7 @@ impl ClusterConfig {
             let complaint = Complaint::TooFewNodes { replication: self.replication, nodes: owners };
             problems.push(source.problem("replication", complaint));
         }
-        buckets::check(buckets, self, source, problems);
+        buckets::check(self, source, problems);
         self.check_coordination(source, problems);
     }
 
@@ -145,13 +157,10 @@ impl ClusterConfig {
     }
 }
 
-fn read_node(table: &mut Table) -> NodeEntry {
-    let mut node = NodeEntry::new(NodeId::NONE, "");
-    table.number("id", &mut node.id.0, 1..=u32::MAX.into(), "a node id");
-    table.require("id", "a node id, 1 or higher");
-    table.text("address", &mut node.address);
-    table.require("address", "the host:port that other nodes connect to");
-    table.text("zone", &mut node.zone);
-    table.number("weight", &mut node.weight, 0..=WEIGHT_MAX, "a weight");
-    node
+pub(super) fn default_zone() -> String {
+    "default".into()
+}
+
+pub(super) fn default_weight() -> u32 {
+    100
 }

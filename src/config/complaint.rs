@@ -1,4 +1,4 @@
-//! The text of every configuration error.
+//! The text of the configuration errors.
 
 use std::fmt;
 
@@ -19,8 +19,9 @@ pub enum Complaint {
     ClusterFile,
     #[error("invalid TOML: {0}")]
     Syntax(String),
-    #[error("unknown key; {0}")]
-    UnknownKey(KeyHint),
+    /// An unknown key, or a value of the wrong type or out of range.
+    #[error("{0}")]
+    Invalid(String),
     #[error("is missing; expected {0}")]
     Missing(&'static str),
     #[error("found {found}, expected {expected}")]
@@ -102,26 +103,5 @@ pub enum Complaint {
 impl Complaint {
     pub(super) fn unexpected(found: impl fmt::Display, expected: impl Into<String>) -> Complaint {
         Complaint::Unexpected { found: found.to_string(), expected: expected.into() }
-    }
-}
-
-/// A suggestion for an unknown key.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum KeyHint {
-    /// A key of the same table with a similar spelling.
-    Nearest(String),
-    /// The same key in another table.
-    Elsewhere(String),
-    /// All keys of the table.
-    Known(Vec<String>),
-}
-
-impl fmt::Display for KeyHint {
-    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        match self {
-            KeyHint::Nearest(key) => write!(f, "did you mean {key}?"),
-            KeyHint::Elsewhere(path) => write!(f, "did you mean {path}?"),
-            KeyHint::Known(keys) => write!(f, "valid keys: {}", keys.join(", ")),
-        }
     }
 }

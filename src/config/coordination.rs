@@ -1,27 +1,26 @@
 //! The `[coordination]` section.
 
 use std::fmt;
-use std::ops::RangeInclusive;
 
 use kv_core::id::NodeId;
 use kv_core::sort::ColdSort;
 use kv_wire::servers::{entries, split_address};
+use serde::{Deserialize, Deserializer};
 
 use super::cluster::ClusterConfig;
 use super::complaint::Complaint;
 use super::duration::{parse_ms, show_ms};
 use super::problem::Problems;
 use super::source::Source;
-use super::table::Table;
+use super::values::{YEAR_MS, checked, optional, within};
 
 const SERVERS_BYTES_MAX: usize = 4096;
-const REPLACE_MS_MAX: u64 = 365 * 86_400_000;
-const AUTO_REMOVE_MS: RangeInclusive<u64> = 1000..=365 * 86_400_000;
-const MS_MAX: i64 = 3_600_000;
+const HOUR_MS: u64 = 3_600_000;
 
 /// Settings of the coordination service, which stores membership, liveness, the ring and bucket properties. Only strict
 /// requests depend on it.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct CoordinationConfig {
     pub kind: CoordinationKind,
     /// Whether to create the cluster if none exists. When false, a node that lost its disk cannot create a second
@@ -29,41 +28,45 @@ pub struct CoordinationConfig {
     pub bootstrap: bool,
     /// Set by a program that has just chosen the node's address. A node that would create a cluster alone otherwise
     /// first waits for members that expect it there. It has no key.
+    #[serde(skip)]
     pub is_address_new: bool,
     /// Embedded only. [`ClusterConfig::voters`] applies the default if this is empty.
     pub voters: Vec<NodeId>,
     /// ZooKeeper's `host:port` addresses; required with ZooKeeper.
+    #[serde(deserialize_with = "servers")]
     pub servers: Vec<String>,
     /// ZooKeeper only. [`ClusterConfig::coordination_root`] applies the default.
     pub root: Option<String>,
     /// Silence after which a node's session expires. Leases are 10% shorter.
+    #[serde(deserialize_with = "within::<_, _, 1000, 600_000>")]
     pub session_timeout_ms: u64,
     /// Downtime after which a node is removed and its partitions are reassigned; `None` for never.
+    #[serde(rename = "auto_remove_after", deserialize_with = "auto_remove_after")]
     pub auto_remove_after_ms: Option<u64>,
     /// How long a node with an empty data directory waits for its previous one before it declares it lost and replaces
     /// it; `None` waits for an operator.
+    #[serde(rename = "replace_after", deserialize_with = "replace_after")]
     pub replace_after_ms: Option<u64>,
     /// Raft heartbeat interval. This and the following keys are for the embedded service only.
+    #[serde(deserialize_with = "within::<_, _, 1, HOUR_MS>")]
     pub heartbeat_ms: u64,
     /// A voter starts an election after a random time between one and two of these without a heartbeat.
+    #[serde(deserialize_with = "within::<_, _, 1, HOUR_MS>")]
     pub election_timeout_ms: u64,
     /// Raft log entries between snapshots, which bounds replay at startup and catch-up of a lagging node.
+    #[serde(deserialize_with = "within::<_, _, 100, 10_000_000>")]
     pub snapshot_every: u64,
 }
 
 /// The implementation of the coordination service.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum CoordinationKind {
     /// Nookeeper, the Raft store embedded in the nodes.
     #[default]
     Embedded,
     /// An external ZooKeeper.
     ZooKeeper,
-}
-
-impl CoordinationKind {
-    const WORDS: [(&str, CoordinationKind); 2] =
-        [("embedded", CoordinationKind::Embedded), ("zookeeper", CoordinationKind::ZooKeeper)];
 }
 
 impl fmt::Display for CoordinationKind {
@@ -95,35 +98,6 @@ impl Default for CoordinationConfig {
 }
 
 impl CoordinationConfig {
-    pub(super) fn read(&mut self, table: &mut Table) {
-        let ms = "a number of milliseconds";
-        table.word("kind", &mut self.kind, &CoordinationKind::WORDS);
-        table.flag("bootstrap", &mut self.bootstrap);
-        table.value("voters", &mut self.voters, "a list of node ids, as in [1, 2, 3]", |value| {
-            let ids = value.as_array()?.iter().map(|item| item.get_ref().as_integer());
-            ids.map(|id| id.and_then(|id| u32::from_str_radix(id.as_str(), id.radix()).ok()).map(NodeId)).collect()
-        });
-        table.value("servers", &mut self.servers, "host:port addresses separated by commas", |value| {
-            let text = value.as_str().filter(|text| (1..=SERVERS_BYTES_MAX).contains(&text.len()))?;
-            Some(entries(text).map(String::from).collect())
-        });
-        table.value("root", &mut self.root, "a path, as in \"/kv\"", |value| Some(Some(value.as_str()?.into())));
-        table.number("session_timeout_ms", &mut self.session_timeout_ms, 1000..=600_000, ms);
-        let after = "\"never\" or a duration from 1s to 365d, as in \"30m\"";
-        table.value("auto_remove_after", &mut self.auto_remove_after_ms, after, |value| match value.as_str()? {
-            "never" => Some(None),
-            text => parse_ms(text).filter(|ms| AUTO_REMOVE_MS.contains(ms)).map(Some),
-        });
-        let after = "\"never\" or a duration up to 365d, as in \"10m\"";
-        table.value("replace_after", &mut self.replace_after_ms, after, |value| match value.as_str()? {
-            "never" => Some(None),
-            text => parse_ms(text).filter(|ms| *ms <= REPLACE_MS_MAX).map(Some),
-        });
-        table.number("heartbeat_ms", &mut self.heartbeat_ms, 1..=MS_MAX, ms);
-        table.number("election_timeout_ms", &mut self.election_timeout_ms, 1..=MS_MAX, ms);
-        table.number("snapshot_every", &mut self.snapshot_every, 100..=10_000_000, "a number of log entries");
-    }
-
     /// Formats a value of `auto_remove_after` as in the file.
     pub fn written(auto_remove_after_ms: Option<u64>) -> String {
         auto_remove_after_ms.map_or("never".into(), show_ms)
@@ -222,6 +196,25 @@ impl ClusterConfig {
             refuse("root", Complaint::NotAPath(root));
         }
     }
+}
+
+fn servers<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    checked(from, "host:port addresses separated by commas", |value| {
+        let text = value.as_str().filter(|text| (1..=SERVERS_BYTES_MAX).contains(&text.len()))?;
+        Some(entries(text).map(String::from).collect())
+    })
+}
+
+fn auto_remove_after<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    optional(from, "never", "a duration from 1s to 365d, as in \"30m\"", |value| {
+        parse_ms(value.as_str()?).filter(|ms| (1000..=YEAR_MS).contains(ms))
+    })
+}
+
+fn replace_after<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    optional(from, "never", "a duration up to 365d, as in \"10m\"", |value| {
+        parse_ms(value.as_str()?).filter(|ms| *ms <= YEAR_MS)
+    })
 }
 
 /// Whether `path` is a valid znode path other than `/`.

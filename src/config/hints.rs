@@ -1,20 +1,27 @@
 //! The `[hints]` section.
 
+use serde::Deserialize;
+
 use super::complaint::Complaint;
 use super::problem::Problems;
 use super::source::Source;
-use super::table::Table;
+use super::values::{PIB, TIB, milliseconds, within};
 
 /// Limits of hinted handoff (`[hints]`).
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct HintsConfig {
     /// Bytes of hints stored for one node. Further hints for it are refused and do not count towards W.
+    #[serde(deserialize_with = "within::<_, _, 0, PIB>")]
     pub target_bytes_max: u64,
     /// The same limit for all nodes together.
+    #[serde(deserialize_with = "within::<_, _, 0, PIB>")]
     pub bytes_max: u64,
     /// Rate limit of hint delivery.
+    #[serde(deserialize_with = "within::<_, _, 1, TIB>")]
     pub bytes_per_s_max: u64,
     /// Upper bound of the delivery backoff, which starts at one second and doubles.
+    #[serde(deserialize_with = "milliseconds")]
     pub retry_max_ms: u64,
 }
 
@@ -25,13 +32,6 @@ impl Default for HintsConfig {
 }
 
 impl HintsConfig {
-    pub(super) fn read(&mut self, table: &mut Table) {
-        table.number("target_bytes_max", &mut self.target_bytes_max, 0..=1 << 50, "a number of bytes");
-        table.number("bytes_max", &mut self.bytes_max, 0..=1 << 50, "a number of bytes");
-        table.number("bytes_per_s_max", &mut self.bytes_per_s_max, 1..=1 << 40, "a number of bytes per second");
-        table.number("retry_max_ms", &mut self.retry_max_ms, 1..=86_400_000, "a number of milliseconds");
-    }
-
     pub(super) fn check(&self, source: &Source, problems: &mut Problems) {
         let (value, limit) = (self.target_bytes_max, self.bytes_max);
         if value > limit {

@@ -6,31 +6,28 @@
 //!
 //! The cluster file only seeds a new cluster. Afterwards the coordination service is authoritative, and differences are
 //! logged. A joining node therefore has no cluster file: it names seed nodes ([`NodeConfig::join`]), and its
-//! [`Config::cluster`] is [`ClusterConfig::unknown`] until one of them answers.
+//! [`Settings::cluster`] is [`ClusterConfig::unknown`] until one of them answers.
 //!
 //! Each type's `Default` defines the defaults. `config/reference.toml` documents them, and a test compares the two.
 //!
 //! Unknown keys, wrong types, values out of range and contradictory values all prevent startup, because a mistake found
-//! under load is an outage. They are reported together, each with its file, line and key ([`ConfigError`]). `kv-server
-//! check` runs only this validation. Whether an address resolves, a port is free or a directory is writable can change
-//! between starts, so the code that uses them reports it.
+//! under load is an outage. Each error names its file, line and key ([`ConfigError`]). Reading a file stops at the first
+//! invalid key; contradictions are reported together. `kv-server check` runs only this validation. Whether an address
+//! resolves, a port is free or a directory is writable can change between starts, so the code that uses them reports it.
 
 mod anti_entropy;
-mod assignments;
 mod available_memory;
 mod buckets;
 mod cluster;
-mod compat;
 mod complaint;
 mod coordination;
 mod duration;
-mod failover;
 mod hints;
 mod http;
+mod layer;
 mod limits;
 mod loader;
 mod memory;
-mod nearest;
 mod network;
 mod node;
 mod overrides;
@@ -42,40 +39,32 @@ mod settings;
 mod source;
 mod storage;
 mod summary;
-mod table;
 #[cfg(test)]
 mod tests;
 mod text;
 mod timing;
 mod transfer;
+mod values;
 
 pub use anti_entropy::AntiEntropyConfig;
 pub use cluster::{ClusterConfig, NodeEntry};
-pub use complaint::{Complaint, KeyHint};
+pub use complaint::Complaint;
 pub use coordination::{CoordinationConfig, CoordinationKind};
 pub use duration::parse as parse_duration;
-pub use failover::FailoverConfig;
 pub use hints::HintsConfig;
 pub use http::HttpConfig;
 pub use limits::NodeLimits;
 pub use loader::{Loader, StartMode};
-pub use memory::{MemoryBudget, MemoryConfig};
+pub use memory::MemoryBudget;
 pub use network::{ListenError, Port, hostname};
 pub use node::NodeConfig;
 pub use overrides::Overrides;
 pub use paths::resolve;
 pub use problem::{ConfigError, Place, Problem};
 pub use reap::ReapConfig;
-pub use resp::{RedisPortConfig, RespConfig};
-pub use settings::Settings;
+pub use resp::RespConfig;
+pub use settings::{Config, Settings};
 pub use storage::{EngineKind, StorageConfig, SyncPolicy};
-pub use text::{decode as decode_text, read as read_text};
+pub use text::read as read_text;
 pub use timing::Timing;
 pub use transfer::TransferConfig;
-
-/// The main keys of a node's [`Settings`], which suffice to start it. The default is node 1 of the local cluster.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Config {
-    pub cluster: ClusterConfig,
-    pub node: NodeConfig,
-}

@@ -2,20 +2,24 @@
 
 use kv_core::limits::Limits;
 use kv_wire::frame::FrameLimits;
+use serde::Deserialize;
 
 use super::complaint::Complaint;
 use super::problem::Problems;
 use super::source::Source;
-use super::table::{Table, integer};
+use super::values::{DAY_MS, TIB, auto_or_within, some_within};
 
 /// Lengths are encoded in 31 bits.
-const BYTES_MAX: i64 = i32::MAX as i64;
+const BYTES_MAX: u64 = i32::MAX as u64;
 
 /// A node's resource limits. Each field says what happens when its limit is reached.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(from = "LimitsTable")]
 pub struct NodeLimits {
     /// Limits on keys and values, written directly in `[limits]`. Requests over them fail.
     pub object: Limits,
+    /// Whether a value may fill a whole object in a transactional bucket, because `value_bytes_max` is `"auto"`.
+    pub is_value_limit_auto: bool,
     /// Open client connections; peers do not count. Further clients get an error and are disconnected.
     pub connections_max: u32,
     /// Requests in flight on the node. Further requests fail as overloaded, with a retry delay.
@@ -47,22 +51,85 @@ pub struct NodeLimits {
 
 impl Default for NodeLimits {
     fn default() -> Self {
-        let FrameLimits { frame_bytes_max, message_bytes_max } = FrameLimits::default();
+        LimitsTable::default().into()
+    }
+}
+
+/// The keys of [`NodeLimits`] in one table. `#[serde(flatten)]` would lose the lines of their errors.
+#[derive(Deserialize, Default)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
+struct LimitsTable {
+    #[serde(deserialize_with = "some_within::<_, _, 1, 1024>")]
+    bucket_bytes_max: Option<u32>,
+    /// A stored key includes its bucket and must fit the engine's limit of 65,535 bytes.
+    #[serde(deserialize_with = "some_within::<_, _, 1, 32_768>")]
+    key_bytes_max: Option<u32>,
+    #[serde(deserialize_with = "auto_or_within::<_, _, 1, BYTES_MAX>")]
+    value_bytes_max: Option<u32>,
+    #[serde(deserialize_with = "some_within::<_, _, 0, BYTES_MAX>")]
+    metadata_bytes_max: Option<u32>,
+    #[serde(deserialize_with = "some_within::<_, _, 1, 1_000_000>")]
+    siblings_max: Option<u32>,
+    #[serde(deserialize_with = "some_within::<_, _, 1, BYTES_MAX>")]
+    object_bytes_max: Option<u32>,
+    #[serde(deserialize_with = "some_within::<_, _, 1, 1_000_000>")]
+    context_entries_max: Option<u32>,
+    #[serde(deserialize_with = "some_within::<_, _, 1, 1_000_000>")]
+    connections_max: Option<u32>,
+    #[serde(deserialize_with = "some_within::<_, _, 1, 10_000_000>")]
+    calls_in_flight_max: Option<u32>,
+    #[serde(deserialize_with = "some_within::<_, _, 1024, TIB>")]
+    calls_bytes_max: Option<u64>,
+    #[serde(deserialize_with = "some_within::<_, _, 1, DAY_MS>")]
+    turn_delay_ms_max: Option<u64>,
+    #[serde(deserialize_with = "some_within::<_, _, 1, 10_000_000>")]
+    connection_calls_max: Option<u32>,
+    #[serde(deserialize_with = "some_within::<_, _, 1, 10_000>")]
+    listings_max: Option<u32>,
+    #[serde(deserialize_with = "some_within::<_, _, 1, 10_000_000>")]
+    link_queue_max: Option<u32>,
+    #[serde(deserialize_with = "some_within::<_, _, 1024, TIB>")]
+    link_queue_bytes_max: Option<u64>,
+    #[serde(deserialize_with = "some_within::<_, _, 1024, TIB>")]
+    disk_queue_bytes_max: Option<u64>,
+    #[serde(deserialize_with = "some_within::<_, _, 1024, BYTES_MAX>")]
+    frame_bytes_max: Option<u32>,
+    #[serde(deserialize_with = "some_within::<_, _, 1024, BYTES_MAX>")]
+    message_bytes_max: Option<u32>,
+    #[serde(deserialize_with = "some_within::<_, _, 1, DAY_MS>")]
+    idle_timeout_ms: Option<u64>,
+    #[serde(deserialize_with = "some_within::<_, _, 1, DAY_MS>")]
+    handshake_timeout_ms: Option<u64>,
+}
+
+impl From<LimitsTable> for NodeLimits {
+    fn from(table: LimitsTable) -> NodeLimits {
+        let object = Limits::default();
+        let frames = FrameLimits::default();
         NodeLimits {
-            object: Limits::default(),
-            connections_max: 10_000,
-            calls_in_flight_max: 10_000,
-            calls_bytes_max: 256 << 20,
-            turn_delay_ms_max: 20,
-            connection_calls_max: 1000,
-            listings_max: 32,
-            link_queue_max: 10_000,
-            link_queue_bytes_max: 64 << 20,
-            disk_queue_bytes_max: 256 << 20,
-            frame_bytes_max,
-            message_bytes_max,
-            idle_timeout_ms: 300_000,
-            handshake_timeout_ms: 5000,
+            object: Limits {
+                bucket_bytes_max: table.bucket_bytes_max.unwrap_or(object.bucket_bytes_max),
+                key_bytes_max: table.key_bytes_max.unwrap_or(object.key_bytes_max),
+                value_bytes_max: table.value_bytes_max.unwrap_or(object.value_bytes_max),
+                metadata_bytes_max: table.metadata_bytes_max.unwrap_or(object.metadata_bytes_max),
+                siblings_max: table.siblings_max.unwrap_or(object.siblings_max),
+                object_bytes_max: table.object_bytes_max.unwrap_or(object.object_bytes_max),
+                context_entries_max: table.context_entries_max.unwrap_or(object.context_entries_max),
+            },
+            is_value_limit_auto: table.value_bytes_max.is_none(),
+            connections_max: table.connections_max.unwrap_or(10_000),
+            calls_in_flight_max: table.calls_in_flight_max.unwrap_or(10_000),
+            calls_bytes_max: table.calls_bytes_max.unwrap_or(256 << 20),
+            turn_delay_ms_max: table.turn_delay_ms_max.unwrap_or(20),
+            connection_calls_max: table.connection_calls_max.unwrap_or(1000),
+            listings_max: table.listings_max.unwrap_or(32),
+            link_queue_max: table.link_queue_max.unwrap_or(10_000),
+            link_queue_bytes_max: table.link_queue_bytes_max.unwrap_or(64 << 20),
+            disk_queue_bytes_max: table.disk_queue_bytes_max.unwrap_or(256 << 20),
+            frame_bytes_max: table.frame_bytes_max.unwrap_or(frames.frame_bytes_max),
+            message_bytes_max: table.message_bytes_max.unwrap_or(frames.message_bytes_max),
+            idle_timeout_ms: table.idle_timeout_ms.unwrap_or(300_000),
+            handshake_timeout_ms: table.handshake_timeout_ms.unwrap_or(5000),
         }
     }
 }
@@ -70,41 +137,6 @@ impl Default for NodeLimits {
 impl NodeLimits {
     pub fn frames(&self) -> FrameLimits {
         FrameLimits { frame_bytes_max: self.frame_bytes_max, message_bytes_max: self.message_bytes_max }
-    }
-
-    pub(super) fn read(&mut self, is_value_limit_auto: &mut bool, table: &mut Table) {
-        let object = &mut self.object;
-        let bytes = "a number of bytes";
-        // A stored key includes its bucket and must fit the engine's limit of 65,535 bytes.
-        table.number("bucket_bytes_max", &mut object.bucket_bytes_max, 1..=1024, bytes);
-        table.number("key_bytes_max", &mut object.key_bytes_max, 1..=32_768, bytes);
-        let mut value_limit = (object.value_bytes_max, *is_value_limit_auto);
-        let expected = format!("{bytes} from 1 to {BYTES_MAX}, or \"auto\"");
-        table.value("value_bytes_max", &mut value_limit, &expected, |value| match value.as_str() {
-            Some("auto") => Some((Limits::default().value_bytes_max, true)),
-            _ => integer(value).filter(|bytes| (1..=BYTES_MAX).contains(bytes)).map(|bytes| (bytes as u32, false)),
-        });
-        (object.value_bytes_max, *is_value_limit_auto) = value_limit;
-        table.number("metadata_bytes_max", &mut object.metadata_bytes_max, 0..=BYTES_MAX, bytes);
-        table.number("object_bytes_max", &mut object.object_bytes_max, 1..=BYTES_MAX, bytes);
-        table.number("frame_bytes_max", &mut self.frame_bytes_max, 1024..=BYTES_MAX, bytes);
-        table.number("message_bytes_max", &mut self.message_bytes_max, 1024..=BYTES_MAX, bytes);
-        table.number("calls_bytes_max", &mut self.calls_bytes_max, 1024..=1 << 40, bytes);
-        table.number("link_queue_bytes_max", &mut self.link_queue_bytes_max, 1024..=1 << 40, bytes);
-        table.number("disk_queue_bytes_max", &mut self.disk_queue_bytes_max, 1024..=1 << 40, bytes);
-
-        table.number("siblings_max", &mut object.siblings_max, 1..=1_000_000, "a number of siblings");
-        table.number("context_entries_max", &mut object.context_entries_max, 1..=1_000_000, "a number of entries");
-        table.number("connections_max", &mut self.connections_max, 1..=1_000_000, "a number of connections");
-        table.number("calls_in_flight_max", &mut self.calls_in_flight_max, 1..=10_000_000, "a number of operations");
-        table.number("connection_calls_max", &mut self.connection_calls_max, 1..=10_000_000, "a number of operations");
-        table.number("listings_max", &mut self.listings_max, 1..=10_000, "a number of listings");
-        table.number("link_queue_max", &mut self.link_queue_max, 1..=10_000_000, "a number of messages");
-
-        let ms = "a number of milliseconds";
-        table.number("turn_delay_ms_max", &mut self.turn_delay_ms_max, 1..=86_400_000, ms);
-        table.number("idle_timeout_ms", &mut self.idle_timeout_ms, 1..=86_400_000, ms);
-        table.number("handshake_timeout_ms", &mut self.handshake_timeout_ms, 1..=86_400_000, ms);
     }
 
     pub(super) fn check(&self, source: &Source, problems: &mut Problems) {

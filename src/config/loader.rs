@@ -9,16 +9,13 @@ use kv_core::ring::REPLICATION_DEFAULT;
 use kv_wire::servers::{parse_servers, split_address};
 use kv_wire::tls::Tls;
 
-use super::assignments::{Assignments, quoted};
 use super::cluster::ClusterConfig;
 use super::complaint::Complaint;
-use super::memory::MemoryConfig;
-use super::node::FilePaths;
+use super::layer::{self, Assignment, quoted};
 use super::paths::resolve;
-use super::problem::{ConfigError, Place, Problem, Problems};
+use super::problem::{ConfigError, Problems};
 use super::source::Source;
-use super::table::read_file;
-use super::{Config, Overrides, Settings, text};
+use super::{NodeConfig, Overrides, Settings, text};
 
 const COMMAND_LINE: &str = "command line";
 const DEV_LISTEN: &str = "127.0.0.1:8000";
@@ -26,101 +23,108 @@ const DEV_HTTP: &str = "127.0.0.1:8098";
 /// Next to Redis's 6379, which may be in use.
 const DEV_RESP: &str = "127.0.0.1:6380";
 
-type Loaded = Result<Settings, ConfigError>;
-
 /// The ways to start a node.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum StartMode<'a> {
-    /// From a node file.
+    /// From a node file, and the cluster file that it names, if any.
     File(&'a Path),
-    /// See [`Loader::nodes`].
+    /// Without a file, from the nodes that create the cluster, as `1|host:port,2|host:port`. A node that is not among
+    /// them joins through them, provided that it has an address to advertise.
     Nodes(&'a str),
-    /// See [`Config::from_servers`].
+    /// The short form `ID LISTEN SERVERS`, where `servers` is `1|host:port,2|host:port`.
+    ///
+    /// The nodes create the cluster if it does not exist. Replication is 3, or the node count if that is lower. The
+    /// data directory defaults to `data/node<ID>`. The overrides `id`, `listen` and `join` are ignored.
     ShortForm { id: NodeId, listen: &'a str, servers: &'a str },
-    /// See [`Config::join`].
+    /// Without a file, through the override `join`. The listen address, which is also advertised, and the data
+    /// directory are required.
     Join,
-    /// See [`Config::dev`].
+    /// A single-node development cluster with this data directory, on ports 8000 (native), 8098 (HTTP) and 6380 (Redis).
+    /// If `listen` is overridden, HTTP and Redis are off unless they are overridden too.
     Dev(&'a Path),
 }
 
 /// Builds [`Settings`]. Keys that are [set](Loader::set) replace those of a file, and [`Overrides`] replace both.
 pub struct Loader {
     overrides: Overrides,
-    keys: Assignments,
+    node_keys: Vec<Assignment>,
+    cluster_keys: Vec<Assignment>,
 }
 
 impl Loader {
     pub fn new(overrides: &Overrides) -> Loader {
-        Loader { overrides: overrides.clone(), keys: Assignments::default() }
+        Loader { overrides: overrides.clone(), node_keys: Vec::new(), cluster_keys: Vec::new() }
     }
 
     /// Sets a key by its full path, such as `storage.sync`. `value` is TOML, except that a string needs no quotes.
     /// `origin` names the flag in errors.
     pub fn set(&mut self, key: &str, value: &str, origin: &'static str) {
-        self.keys.set(key, value, origin);
+        let assignment = Assignment::new(key, value, origin);
+        let keys = if assignment.is_of_cluster() { &mut self.cluster_keys } else { &mut self.node_keys };
+        keys.retain(|earlier| earlier.key != key);
+        keys.push(assignment);
     }
 
     /// Like [`Loader::set`], but the value is always a string.
     pub fn set_text(&mut self, key: &str, value: &str, origin: &'static str) {
-        self.keys.set(key, &quoted(value), origin);
+        self.set(key, &quoted(value), origin);
     }
 
     /// Reads and validates all keys.
     pub fn load(self, mode: StartMode) -> Result<Settings, ConfigError> {
-        match mode {
+        let draft = match mode {
             StartMode::File(path) => self.load_file(path),
             StartMode::Nodes(list) => self.load_nodes(list),
             StartMode::ShortForm { id, listen, servers } => self.load_short_form(id, listen, servers),
             StartMode::Join => self.load_join(),
             StartMode::Dev(data_dir) => self.load_dev(data_dir),
-        }
+        }?;
+        if draft.problems.is_empty() { Ok(draft.settings) } else { Err(draft.problems.into()) }
     }
 
-    fn load_file(self, path: &Path) -> Loaded {
-        let file = path.display().to_string();
-        let whole_file = |complaint| {
-            let problem = Problem { place: Place::File(file.clone()), key: String::new(), complaint };
-            ConfigError { problems: vec![problem] }
-        };
-        let text = text::read(path).map_err(|reason| whole_file(Complaint::Unreadable(reason)))?;
-        let (mut draft, folder) = (Draft::new(), path.parent().unwrap_or(Path::new("")));
-        let Draft { settings, paths, problems, .. } = &mut draft;
-        let Some(source) = read_file(&file, &text, problems, |table| settings.read_node(paths, table)) else {
-            return draft.finish();
-        };
-        if problems.about("nodes") && !source.has("cluster") {
-            return Err(whole_file(Complaint::ClusterFile));
+    fn load_file(self, path: &Path) -> Result<Draft, Problems> {
+        let mut source = Source::new(path.display().to_string());
+        let text = text::read(path).map_err(|reason| source.problem("", Complaint::Unreadable(reason)))?;
+        let node = layer::read(&text, &self.node_keys, &mut source);
+        if source.has("nodes") && !source.has("cluster") {
+            return Err(source.problem("", Complaint::ClusterFile).into());
         }
-        draft.source = source;
-        draft.resolve_paths(folder);
-        draft.apply(&self).refuse(&mut draft.problems);
-        draft.settings.config.node.check_required(&draft.source, &mut draft.problems);
+        let folder = path.parent().unwrap_or(Path::new(""));
+        let mut draft = Draft::new(node?, source, folder, &self.overrides);
+        draft.check_node();
+        draft.refuse(&self.cluster_keys);
+        draft.settings.node.check_required(&draft.source, &mut draft.problems);
         if draft.source.has("join") {
-            draft.settings.config.cluster = ClusterConfig::unknown();
             draft.check_joining();
-        } else if draft.source.has("cluster") && draft.read_cluster(&resolve(folder, &draft.paths.cluster)) {
+        } else if draft.source.has("cluster") && draft.read_cluster(&resolve(folder, &draft.settings.node.cluster)) {
             draft.check_listed();
         }
-        draft.finish()
+        Ok(draft)
     }
 
-    fn load_nodes(self, list: &str) -> Loaded {
-        let mut draft = Draft::new();
+    fn without_file(&self) -> Result<Draft, Problems> {
+        let mut source = Source::new(COMMAND_LINE);
+        let node = layer::read("", &self.node_keys, &mut source)?;
+        Ok(Draft::new(node, source, Path::new(""), &self.overrides))
+    }
+
+    fn load_nodes(self, list: &str) -> Result<Draft, Problems> {
+        let mut draft = self.without_file()?;
         draft.source.overridden("servers", "--nodes (KV_NODES)");
-        let keys = draft.apply(&self);
+        draft.check_node();
         for (key, expected) in [("id", "--id or --id-from-hostname"), ("data_dir", "--data-dir")] {
             if !draft.source.has(key) {
                 draft.problems.push(draft.source.problem(key, Complaint::Missing(expected)));
             }
         }
-        if !draft.read_list(list, keys) || draft.problems.about("id") {
-            return draft.finish();
+        if !draft.read_list("kv", list, &self.cluster_keys) || !draft.source.has("id") {
+            return Ok(draft);
         }
-        let Config { cluster, node } = &mut draft.settings.config;
+        let Settings { cluster, node } = &mut draft.settings;
         if cluster.node(node.id).is_some() || !draft.source.has("advertise") {
             draft.check_listed();
-            return draft.finish();
+            return Ok(draft);
         }
         node.join.extend(cluster.nodes.drain(..).map(|seed| seed.address));
         cluster.coordination.bootstrap = false;
@@ -129,129 +133,119 @@ impl Loader {
             node.listen.clone_from(&node.advertise);
         }
         node.check_joining(cluster, &draft.source, &mut draft.problems);
-        draft.finish()
+        Ok(draft)
     }
 
-    fn load_short_form(mut self, id: NodeId, listen: &str, servers: &str) -> Loaded {
-        (self.overrides.id, self.overrides.listen) = (Some(id), Some(listen.into()));
-        let mut draft = Draft::new();
-        draft.settings.config.node.data_dir = format!("data/node{id}").into();
-        let keys = draft.apply(&self);
+    fn load_short_form(mut self, id: NodeId, listen: &str, servers: &str) -> Result<Draft, Problems> {
+        self.overrides.id = Some(id);
+        self.overrides.listen = Some(listen.into());
+        let mut draft = self.without_file()?;
+        if !draft.source.has("data_dir") {
+            draft.settings.node.data_dir = format!("data/node{id}").into();
+        }
+        draft.check_node();
         for (key, argument) in [("id", "ID"), ("listen", "LISTEN"), ("servers", "SERVERS")] {
             draft.source.overridden(key, argument);
         }
-        if draft.read_list(servers, keys) {
+        if draft.read_list("kv", servers, &self.cluster_keys) {
             draft.check_listed();
         }
-        draft.finish()
+        Ok(draft)
     }
 
-    fn load_join(self) -> Loaded {
-        let mut draft = Draft::new();
-        draft.settings.config.cluster = ClusterConfig::unknown();
-        draft.apply(&self).refuse(&mut draft.problems);
-        draft.settings.config.node.check_required(&draft.source, &mut draft.problems);
+    fn load_join(self) -> Result<Draft, Problems> {
+        let mut draft = self.without_file()?;
+        draft.check_node();
+        draft.refuse(&self.cluster_keys);
+        draft.settings.node.check_required(&draft.source, &mut draft.problems);
         draft.check_joining();
-        draft.finish()
+        Ok(draft)
     }
 
-    fn load_dev(self, data_dir: &Path) -> Loaded {
-        let mut draft = Draft::new();
-        let (node, has_default_ports) = (&mut draft.settings.config.node, self.overrides.listen.is_none());
-        (node.listen, node.data_dir) = (DEV_LISTEN.into(), data_dir.into());
-        node.http.listen = has_default_ports.then(|| DEV_HTTP.into());
-        node.resp.listen = has_default_ports.then(|| DEV_RESP.into());
-        let mut keys = Assignments::default();
-        keys.set("name", "dev", COMMAND_LINE);
-        keys.extend(draft.apply(&self));
-        let Draft { settings: Settings { config: Config { node, .. }, .. }, source, problems, .. } = &mut draft;
+    fn load_dev(self, data_dir: &Path) -> Result<Draft, Problems> {
+        let mut draft = self.without_file()?;
+        let Draft { settings: Settings { node, .. }, source, .. } = &mut draft;
+        if !source.has("data_dir") {
+            node.data_dir = resolve(Path::new(""), data_dir);
+        }
+        for (key, listen, default) in
+            [("http.listen", &mut node.http.listen, DEV_HTTP), ("resp.listen", &mut node.resp.listen, DEV_RESP)]
+        {
+            if self.overrides.listen.is_none() && !source.has(key) {
+                *listen = Some(default.into());
+            }
+        }
+        if !source.has("listen") {
+            node.listen = DEV_LISTEN.into();
+            source.overridden("listen", "--dev");
+        }
         if let Some(host) = node.listen.strip_suffix(":0")
             && let Ok(port) = free_port(host)
         {
             node.listen = format!("{host}:{port}");
         }
-        if !source.has("listen") {
-            source.overridden("listen", "--dev");
-        }
+        draft.check_node();
+        let node = &draft.settings.node;
         let (key, address) =
-            if source.has("advertise") { ("advertise", &node.advertise) } else { ("listen", &node.listen) };
+            if draft.source.has("advertise") { ("advertise", &node.advertise) } else { ("listen", &node.listen) };
         let list = format!("{}|{address}", node.id);
         if let Err(bad) = split_address(address) {
-            problems.push(source.problem(key, bad.into()));
-        } else if draft.read_list(&list, keys) {
+            draft.problems.push(draft.source.problem(key, bad.into()));
+        } else if draft.read_list("dev", &list, &self.cluster_keys) {
             draft.check_listed();
         }
-        draft.finish()
+        Ok(draft)
     }
 }
 
 /// A configuration that is being assembled, and its problems so far.
 struct Draft {
     settings: Settings,
-    paths: FilePaths,
     source: Source,
     problems: Problems,
 }
 
 impl Draft {
-    fn new() -> Draft {
-        let settings = Settings { memory: MemoryConfig::AUTO, is_value_limit_auto: true, ..Settings::default() };
-        Draft {
-            settings,
-            paths: FilePaths::default(),
-            source: Source::new(COMMAND_LINE),
-            problems: Problems::default(),
+    /// Resolves the paths, of which those in the file are relative to `folder`, and applies the overrides.
+    fn new(mut node: NodeConfig, mut source: Source, folder: &Path, overrides: &Overrides) -> Draft {
+        let resolved =
+            |key, path: &Path| resolve(if source.is_set_by_flag(key) { Path::new("") } else { folder }, path);
+        node.data_dir = resolved("data_dir", &node.data_dir);
+        node.tls = node.tls.map(|tls| Tls::new(resolved("tls", tls.path())));
+        node.public_tls = node.public_tls.map(|public| resolved("public_tls", &public));
+        overrides.apply(&mut node, &mut source);
+        if let Some(public) = &node.public_tls {
+            node.tls = node.tls.map(|tls| tls.with_public(public.clone()));
         }
+        Draft { settings: Settings { cluster: ClusterConfig::unknown(), node }, source, problems: Problems::default() }
     }
 
-    fn resolve_paths(&mut self, folder: &Path) {
-        let node = &mut self.settings.config.node;
-        node.data_dir = resolve(folder, &node.data_dir);
-        node.tls = node.tls.take().map(|tls| Tls::new(resolve(folder, tls.path())));
-        self.paths.public_tls = self.paths.public_tls.take().map(|public| resolve(folder, &public));
+    fn check_node(&mut self) {
+        self.settings.node.check(&self.source, &mut self.problems);
     }
 
-    /// Applies the node's keys and the overrides. Returns the cluster's keys.
-    fn apply(&mut self, loader: &Loader) -> Assignments {
-        let (of_cluster, of_node) = loader.keys.split();
-        of_node.read(&mut self.source, &mut self.problems, |table| self.settings.read_node(&mut self.paths, table));
-        self.resolve_paths(Path::new(""));
-        let node = &mut self.settings.config.node;
-        loader.overrides.apply(node, &mut self.source);
-        if let Some(public) = self.paths.public_tls.take() {
-            node.tls = node.tls.as_ref().map(|tls| tls.with_public(public));
-            if node.tls.is_none() {
-                let expected = "the node's own certificate, which public_tls does not replace (or --tls)";
-                self.problems.push(self.source.problem("tls", Complaint::Missing(expected)));
-            }
+    /// Reports each key as a cluster setting that has no effect.
+    fn refuse(&mut self, cluster_keys: &[Assignment]) {
+        let expected = "a node setting; the cluster file or the running cluster has the others, unless you use --nodes";
+        for assignment in cluster_keys {
+            self.problems.push(assignment.problem(Complaint::unexpected("a cluster setting", expected)));
         }
-        node.check(&self.source, &mut self.problems);
-        self.settings.redis_port.check(node, &self.source, &mut self.problems);
-        self.settings.failover.check(&self.source, &mut self.problems);
-        self.settings.memory.check(&node.storage, &self.source, &mut self.problems);
-        of_cluster
     }
 
     /// Returns whether the cluster file is valid.
     fn read_cluster(&mut self, path: &Path) -> bool {
         let file = path.display().to_string();
-        let text = match text::read(path) {
-            Ok(text) => text,
+        match text::read(path) {
+            Ok(text) => self.set_cluster(ClusterConfig::read(&text, &[], Source::new(file))),
             Err(reason) => {
                 self.problems.push(self.source.problem("cluster", Complaint::UnreadableCluster { file, reason }));
-                return false;
+                false
             }
-        };
-        let (cluster, mut own) = (&mut self.settings.config.cluster, Problems::default());
-        if let Some(source) = read_file(&file, &text, &mut own, |table| cluster.read(&mut self.settings.buckets, table))
-        {
-            cluster.check(&self.settings.buckets, &source, &mut own);
         }
-        self.problems.extend(own)
     }
 
     /// Reads the equivalent of a cluster file that has these nodes and `keys`. Returns whether it is valid.
-    fn read_list(&mut self, list: &str, keys: Assignments) -> bool {
+    fn read_list(&mut self, name: &str, list: &str, keys: &[Assignment]) -> bool {
         let nodes = match parse_servers(list) {
             Ok(nodes) => nodes,
             Err(error) => {
@@ -260,23 +254,29 @@ impl Draft {
             }
         };
         let entries = nodes.iter().map(|(id, address)| format!("{{ id = {id}, address = {} }}", quoted(address)));
-        let mut all = Assignments::default();
-        all.set("name", &self.settings.config.cluster.name, COMMAND_LINE);
-        all.set("nodes", &format!("[{}]", entries.collect::<Vec<_>>().join(", ")), COMMAND_LINE);
-        all.set("replication", &nodes.len().min(REPLICATION_DEFAULT.into()).to_string(), COMMAND_LINE);
-        all.set("coordination.bootstrap", "true", COMMAND_LINE);
-        all.extend(keys);
-        let (cluster, mut source, mut own) =
-            (&mut self.settings.config.cluster, Source::new(COMMAND_LINE), Problems::default());
-        all.read(&mut source, &mut own, |table| cluster.read(&mut self.settings.buckets, table));
-        cluster.check(&self.settings.buckets, &source, &mut own);
-        self.problems.extend(own)
+        let mut all = vec![
+            Assignment::new("name", name, COMMAND_LINE),
+            Assignment::new("nodes", &format!("[{}]", Vec::from_iter(entries).join(", ")), COMMAND_LINE),
+            Assignment::new("replication", &nodes.len().min(REPLICATION_DEFAULT.into()).to_string(), COMMAND_LINE),
+            Assignment::new("coordination.bootstrap", "true", COMMAND_LINE),
+        ];
+        all.extend_from_slice(keys);
+        self.set_cluster(ClusterConfig::read("", &all, Source::new(COMMAND_LINE)))
+    }
+
+    fn set_cluster(&mut self, read: Result<ClusterConfig, Problems>) -> bool {
+        let is_valid = read.is_ok();
+        match read {
+            Ok(cluster) => self.settings.cluster = cluster,
+            Err(problems) => self.problems.extend(problems),
+        }
+        is_valid
     }
 
     fn check_listed(&mut self) {
-        let Config { cluster, node } = &mut self.settings.config;
+        let Settings { cluster, node } = &mut self.settings;
         node.join.clear();
-        // An invalid id has no entry to compare with.
+        // A missing id has no entry to compare with.
         if !self.problems.about("id") {
             node.complete(cluster, &self.source);
             node.check_membership(cluster, &self.source, &mut self.problems);
@@ -284,16 +284,12 @@ impl Draft {
     }
 
     fn check_joining(&mut self) {
-        let Config { cluster, node } = &mut self.settings.config;
+        let Settings { cluster, node } = &mut self.settings;
         node.complete(cluster, &self.source);
         // A missing `listen` is already reported, and the other checks depend on it.
         if self.source.has("listen") {
             node.check_joining(cluster, &self.source, &mut self.problems);
         }
-    }
-
-    fn finish(self) -> Loaded {
-        self.problems.into_result(self.settings)
     }
 }
 

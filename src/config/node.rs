@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use kv_core::id::NodeId;
 use kv_wire::servers::{is_same_place, split_address};
 use kv_wire::tls::{BadFile, Tls, Transport};
+use serde::{Deserialize, Deserializer};
 
 use super::anti_entropy::AntiEntropyConfig;
-use super::cluster::{ClusterConfig, NodeEntry, WEIGHT_DEFAULT, WEIGHT_MAX, ZONE_DEFAULT};
+use super::cluster::{ClusterConfig, NodeEntry, WEIGHT_MAX, default_weight, default_zone};
 use super::complaint::Complaint;
 use super::hints::HintsConfig;
 use super::http::HttpConfig;
@@ -17,37 +18,53 @@ use super::paths::{check_data_dir, joined_cluster};
 use super::problem::Problems;
 use super::reap::ReapConfig;
 use super::resp::RespConfig;
-use super::settings::Settings;
 use super::source::Source;
 use super::storage::{EngineKind, StorageConfig};
-use super::table::Table;
 use super::timing::Timing;
 use super::transfer::TransferConfig;
+use super::values::{checked, node_id, optional_path, path, strings, text, within};
 
 /// One node's settings.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct NodeConfig {
+    /// The cluster file, relative to the node file.
+    #[serde(deserialize_with = "path")]
+    pub(super) cluster: PathBuf,
     /// 0 for a joining node that lets the cluster assign its id.
+    #[serde(deserialize_with = "node_id")]
     pub id: NodeId,
     /// Seed nodes (`host:port`), tried in order. Empty if this node is listed in the cluster file.
+    #[serde(deserialize_with = "seeds")]
     pub join: Vec<String>,
     /// Only for a joining node; a listed node's zone is in the cluster file.
+    #[serde(deserialize_with = "text")]
     pub zone: String,
     /// Only for a joining node, like `zone`.
+    #[serde(deserialize_with = "within::<_, _, 0, WEIGHT_MAX>")]
     pub weight: u32,
     /// The `host:port` of the native protocol.
+    #[serde(deserialize_with = "text")]
     pub listen: String,
     /// The address that others dial. Defaults to the node's entry in the cluster file, or to `listen` when joining.
+    #[serde(deserialize_with = "text")]
     pub advertise: String,
     /// Created if missing. In a file, a relative path is relative to that file.
+    #[serde(deserialize_with = "path")]
     pub data_dir: PathBuf,
     /// The operator confirms that an empty data directory is a new disk, so the node does not wait for the old one.
+    #[serde(skip)]
     pub new_disk: bool,
     /// The node's certificate, key and trusted CAs. Enables TLS and authentication on all ports.
+    #[serde(deserialize_with = "certificates")]
     pub tls: Option<Tls>,
+    /// The loader makes it part of `tls`.
+    #[serde(deserialize_with = "optional_path")]
+    pub(super) public_tls: Option<PathBuf>,
     /// Accepts unencrypted and anonymous clients, also from other machines.
     pub insecure: bool,
     /// Event-loop threads that share the partitions and connections. 0 means one per core.
+    #[serde(deserialize_with = "within::<_, _, 0, 1024>")]
     pub arbiters: u16,
     pub http: HttpConfig,
     pub storage: StorageConfig,
@@ -60,27 +77,21 @@ pub struct NodeConfig {
     pub resp: RespConfig,
 }
 
-/// The keys of a node file that only the loader uses.
-#[derive(Default)]
-pub(super) struct FilePaths {
-    pub cluster: PathBuf,
-    /// Becomes part of [`NodeConfig::tls`].
-    pub public_tls: Option<PathBuf>,
-}
-
 impl Default for NodeConfig {
     /// Node 1 of the local cluster.
     fn default() -> Self {
         NodeConfig {
+            cluster: PathBuf::new(),
             id: NodeId(1),
             join: Vec::new(),
-            zone: ZONE_DEFAULT.into(),
-            weight: WEIGHT_DEFAULT,
+            zone: default_zone(),
+            weight: default_weight(),
             listen: "127.0.0.1:8000".into(),
             advertise: "127.0.0.1:8000".into(),
             data_dir: "data/node1".into(),
             new_disk: false,
             tls: None,
+            public_tls: None,
             insecure: false,
             arbiters: 0,
             http: HttpConfig::default(),
@@ -93,52 +104,6 @@ impl Default for NodeConfig {
             anti_entropy: AntiEntropyConfig::default(),
             resp: RespConfig::default(),
         }
-    }
-}
-
-impl Settings {
-    pub(super) fn read_node(&mut self, paths: &mut FilePaths, table: &mut Table) {
-        let node = &mut self.config.node;
-        table.path("cluster", &mut paths.cluster);
-        table.value("join", &mut node.join, "a list of host:port, as in [\"10.0.0.1:8000\"]", |value| {
-            let seeds = value.as_array().filter(|seeds| !seeds.is_empty())?.iter();
-            seeds.map(|seed| seed.get_ref().as_str().map(String::from)).collect()
-        });
-        table.number("id", &mut node.id.0, 1..=u32::MAX.into(), "a node id");
-        table.text("listen", &mut node.listen);
-        table.text("advertise", &mut node.advertise);
-        table.path("data_dir", &mut node.data_dir);
-        table.text("zone", &mut node.zone);
-        table.number("weight", &mut node.weight, 0..=WEIGHT_MAX, "a weight");
-        table.value(
-            "tls",
-            &mut node.tls,
-            "\"none\" or the path of a file with the certificate, key and CA certificates",
-            |value| {
-                let path = value.as_str().filter(|path| !path.is_empty())?;
-                Some((path != "none").then(|| Tls::new(path)))
-            },
-        );
-        let expected = "\"none\" or the path of a file with a certificate and its key";
-        table.value("public_tls", &mut paths.public_tls, expected, |value| {
-            let path = value.as_str().filter(|path| !path.is_empty())?;
-            Some((path != "none").then(|| path.into()))
-        });
-        table.flag("insecure", &mut node.insecure);
-        table.number("arbiters", &mut node.arbiters, 0..=1024, "a number of threads");
-        table.section("http", |table| node.http.read(table));
-        table.section("storage", |table| node.storage.read(&mut self.memory, table));
-        table.section("limits", |table| node.limits.read(&mut self.is_value_limit_auto, table));
-        table.section("timing", |table| node.timing.read(table));
-        table.section("transfer", |table| node.transfer.read(table));
-        table.section("hints", |table| node.hints.read(table));
-        table.section("reap", |table| node.reap.read(table));
-        table.section("anti_entropy", |table| node.anti_entropy.read(table));
-        table.section("resp", |table| {
-            node.resp.read(table);
-            self.failover.read(table);
-            self.redis_port.read(table);
-        });
     }
 }
 
@@ -201,10 +166,16 @@ impl NodeConfig {
         {
             problems.push(source.problem("data_dir", complaint));
         }
+        if self.public_tls.is_some() && self.tls.is_none() {
+            let expected = "the node's own certificate, which public_tls does not replace (or --tls)";
+            problems.push(source.problem("tls", Complaint::Missing(expected)));
+        }
+        self.storage.check(source, problems);
         self.limits.check(source, problems);
         self.timing.check(source, problems);
         self.hints.check(source, problems);
         self.anti_entropy.check(source, problems);
+        self.resp.check(self, source, problems);
     }
 
     /// Checks a joining node's addresses. Call after [`NodeConfig::complete`].
@@ -291,4 +262,14 @@ impl NodeConfig {
             }
         }
     }
+}
+
+fn seeds<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    checked(from, "a list of host:port, as in [\"10.0.0.1:8000\"]", |value| {
+        strings(value, |_| true).filter(|seeds| !seeds.is_empty())
+    })
+}
+
+fn certificates<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Tls>, D::Error> {
+    Ok(optional_path(from)?.map(Tls::new))
 }

@@ -1,4 +1,4 @@
-//! Collects configuration errors with their locations, so that all of them can be fixed in one pass.
+//! Collects configuration errors with their locations.
 
 use std::fmt;
 
@@ -82,23 +82,29 @@ impl Problems {
         }
     }
 
-    /// Returns whether there was nothing to add.
-    pub fn extend(&mut self, others: Problems) -> bool {
-        let was_empty = others.0.is_empty();
+    pub fn extend(&mut self, others: Problems) {
         self.0.extend(others.0);
-        was_empty
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Whether `key` has a problem in any file.
     pub fn about(&self, key: &str) -> bool {
         self.0.iter().any(|problem| problem.key == key)
     }
+}
 
-    pub fn into_result<T>(mut self, value: T) -> Result<T, ConfigError> {
-        if self.0.is_empty() {
-            return Ok(value);
-        }
-        self.0.cold_sort_by(|one, other| (&one.place, &one.key).cmp(&(&other.place, &other.key)));
-        Err(ConfigError { problems: self.0 })
+impl From<Problem> for Problems {
+    fn from(problem: Problem) -> Problems {
+        Problems(vec![problem])
+    }
+}
+
+impl From<Problems> for ConfigError {
+    fn from(Problems(mut problems): Problems) -> ConfigError {
+        problems.cold_sort_by(|one, other| (&one.place, &one.key).cmp(&(&other.place, &other.key)));
+        ConfigError { problems }
     }
 }

@@ -3,26 +3,30 @@
 use std::time::Duration;
 
 use kv_core::reap::Grace;
+use serde::{Deserialize, Deserializer};
 
 use super::duration::parse_ms;
-use super::table::Table;
 use super::timing::Timing;
-
-/// Messages expire after a tenth of the grace period, so less than a second would leave them no time to arrive.
-const GRACE_MS: std::ops::RangeInclusive<u64> = 1000..=365 * 86_400_000;
+use super::values::{YEAR_MS, checked, milliseconds, within};
 
 /// When and how fast tombstones are purged.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct ReapConfig {
     /// How long every primary must hold a tombstone before it is purged. If nodes differ, the longest applies.
+    #[serde(rename = "grace", deserialize_with = "grace")]
     pub grace_ms: u64,
     /// Time between scans of each partition.
+    #[serde(deserialize_with = "milliseconds")]
     pub interval_ms: u64,
     /// Keys per request to the other primaries, unless reaping is behind.
+    #[serde(deserialize_with = "within::<_, _, 1, { ReapConfig::BATCH_MAX as u64 }>")]
     pub batch: u16,
     /// Rate limit of those requests.
+    #[serde(deserialize_with = "within::<_, _, 1, 100_000_000>")]
     pub keys_per_s_max: u32,
     /// A context is pruned once this many of its entries have no live value. Fewer are not worth a write.
+    #[serde(deserialize_with = "within::<_, _, 1, 10_000>")]
     pub context_entries_min: u16,
 }
 
@@ -41,16 +45,6 @@ impl Default for ReapConfig {
 impl ReapConfig {
     pub const BATCH_MAX: u16 = 4096;
 
-    pub(super) fn read(&mut self, table: &mut Table) {
-        table.value("grace", &mut self.grace_ms, "a duration from 1s to 365d, as in \"24h\"", |value| {
-            parse_ms(value.as_str()?).filter(|ms| GRACE_MS.contains(ms))
-        });
-        table.number("interval_ms", &mut self.interval_ms, 1..=86_400_000, "a number of milliseconds");
-        table.number("batch", &mut self.batch, 1..=Self::BATCH_MAX.into(), "a number of keys");
-        table.number("keys_per_s_max", &mut self.keys_per_s_max, 1..=100_000_000, "a number of keys per second");
-        table.number("context_entries_min", &mut self.context_entries_min, 1..=10_000, "a number of entries");
-    }
-
     pub fn grace(&self) -> Grace {
         Grace(Duration::from_millis(self.grace_ms))
     }
@@ -65,4 +59,11 @@ impl ReapConfig {
     pub fn version_lasts(&self, timing: &Timing) -> Duration {
         self.grace().version_age_max() + timing.link_silence()
     }
+}
+
+/// Messages expire after a tenth of the grace period, so less than a second would leave them no time to arrive.
+fn grace<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+    checked(from, "a duration from 1s to 365d, as in \"24h\"", |value| {
+        parse_ms(value.as_str()?).filter(|ms| (1000..=YEAR_MS).contains(ms))
+    })
 }

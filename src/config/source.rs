@@ -1,6 +1,6 @@
 //! Tracks the line or flag that set each configuration key.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::complaint::Complaint;
 use super::problem::{Place, Problem};
@@ -10,10 +10,7 @@ use super::problem::{Place, Problem};
 pub(super) struct Source {
     file: String,
     lines: BTreeMap<String, usize>,
-    absent: BTreeSet<String>,
-    arguments: BTreeMap<&'static str, &'static str>,
-    /// Keys set by a flag that can set any key.
-    settings: BTreeMap<String, &'static str>,
+    flags: BTreeMap<String, Place>,
 }
 
 impl Source {
@@ -26,37 +23,26 @@ impl Source {
         self.lines.insert(key.into(), line);
     }
 
-    /// Records a known key that the file omits.
-    pub fn absent(&mut self, key: &str) {
-        self.absent.insert(key.into());
+    /// Records a flag that exists only for this key.
+    pub fn overridden(&mut self, key: &str, argument: &'static str) {
+        self.set_by(key, Place::Argument(argument));
     }
 
-    pub fn overridden(&mut self, key: &'static str, argument: &'static str) {
-        self.arguments.insert(key, argument);
-    }
-
-    pub fn set_by(&mut self, key: &str, origin: &'static str) {
-        self.settings.insert(key.into(), origin);
-    }
-
-    /// The keys in the file, with their lines.
-    pub fn lines(&self) -> impl Iterator<Item = (&str, usize)> {
-        self.lines.iter().map(|(key, line)| (key.as_str(), *line))
+    pub fn set_by(&mut self, key: &str, flag: Place) {
+        self.flags.insert(key.into(), flag);
     }
 
     /// Whether `key` was set explicitly.
     pub fn has(&self, key: &str) -> bool {
-        self.lines.contains_key(key) || self.arguments.contains_key(key) || self.settings.contains_key(key)
+        self.lines.contains_key(key) || self.is_set_by_flag(key)
     }
 
-    #[cfg(test)]
-    pub fn defaulted(&self) -> &BTreeSet<String> {
-        &self.absent
+    pub fn is_set_by_flag(&self, key: &str) -> bool {
+        self.flags.contains_key(key)
     }
 
-    /// Keys in the file, and known keys that it omits.
-    pub fn keys(&self) -> impl Iterator<Item = &String> {
-        self.lines.keys().chain(&self.absent)
+    pub fn at_line(&self, line: usize) -> Place {
+        Place::Line(self.file.clone(), line)
     }
 
     /// The line of `key`, or else of the innermost enclosing table in the file.
@@ -72,11 +58,10 @@ impl Source {
 
     pub fn problem(&self, key: impl Into<String>, complaint: Complaint) -> Problem {
         let key = key.into();
-        let place = match (self.arguments.get(key.as_str()), self.settings.get(&key), self.line(&key)) {
-            (Some(argument), ..) => Place::Argument(argument),
-            (None, Some(origin), _) => Place::File(origin.to_string()),
-            (None, None, Some(line)) => Place::Line(self.file.clone(), line),
-            (None, None, None) => Place::File(self.file.clone()),
+        let place = match (self.flags.get(&key), self.line(&key)) {
+            (Some(flag), _) => flag.clone(),
+            (None, Some(line)) => self.at_line(line),
+            (None, None) => Place::File(self.file.clone()),
         };
         Problem { place, key, complaint }
     }

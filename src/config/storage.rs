@@ -2,34 +2,36 @@
 
 use std::fmt;
 
-use super::MemoryConfig;
-use super::table::Table;
+use serde::Deserialize;
+
+use super::memory::BUDGET_BYTES_MIN;
+use super::values::{MIB, PIB, TIB, auto_or_within, within};
+
+const MEMORY_BYTES_MAX: u64 = 16 * TIB;
 
 /// Storage settings (`[storage]`).
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct StorageConfig {
     pub engine: EngineKind,
     pub sync: SyncPolicy,
     /// Time between fsyncs; used only with [`SyncPolicy::Interval`].
+    #[serde(deserialize_with = "within::<_, _, 1, 3_600_000>")]
     pub sync_interval_ms: u64,
-    /// Split evenly between the record cache and the engine's block cache.
-    pub cache_bytes: u64,
+    /// The memory budget. `None` follows the machine.
+    #[serde(deserialize_with = "auto_or_within::<_, _, BUDGET_BYTES_MIN, MEMORY_BYTES_MAX>")]
+    pub memory_bytes: Option<u64>,
+    /// Split evenly between the record cache and the engine's block cache. `None` follows the budget.
+    #[serde(deserialize_with = "auto_or_within::<_, _, MIB, MEMORY_BYTES_MAX>")]
+    pub cache_bytes: Option<u64>,
     /// With less free space the replica accepts only removals, and other writes go to fallbacks. Reads continue.
+    #[serde(deserialize_with = "within::<_, _, MIB, PIB>")]
     pub disk_free_bytes_min: u64,
 }
 
-impl StorageConfig {
-    pub fn records_bytes(&self) -> u64 {
-        self.cache_bytes / 2
-    }
-
-    pub fn blocks_bytes(&self) -> u64 {
-        self.cache_bytes - self.records_bytes()
-    }
-}
-
 /// The storage engine.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum EngineKind {
     /// A log-structured merge tree on disk.
     #[default]
@@ -39,7 +41,8 @@ pub enum EngineKind {
 }
 
 /// When a replica acknowledges a write.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum SyncPolicy {
     /// After fsync. Concurrent writes share one fsync (group commit).
     #[default]
@@ -48,15 +51,6 @@ pub enum SyncPolicy {
     Interval,
     /// Without fsync. A power loss can lose any acknowledged write.
     Never,
-}
-
-impl EngineKind {
-    const WORDS: [(&str, EngineKind); 2] = [("fjall", EngineKind::Fjall), ("memory", EngineKind::Memory)];
-}
-
-impl SyncPolicy {
-    const WORDS: [(&str, SyncPolicy); 3] =
-        [("always", SyncPolicy::Always), ("interval", SyncPolicy::Interval), ("never", SyncPolicy::Never)];
 }
 
 impl fmt::Display for EngineKind {
@@ -84,18 +78,9 @@ impl Default for StorageConfig {
             engine: EngineKind::default(),
             sync: SyncPolicy::default(),
             sync_interval_ms: 1000,
-            cache_bytes: 128 << 20,
+            memory_bytes: None,
+            cache_bytes: None,
             disk_free_bytes_min: 256 << 20,
         }
-    }
-}
-
-impl StorageConfig {
-    pub(super) fn read(&mut self, memory: &mut MemoryConfig, table: &mut Table) {
-        table.word("engine", &mut self.engine, &EngineKind::WORDS);
-        table.word("sync", &mut self.sync, &SyncPolicy::WORDS);
-        table.number("sync_interval_ms", &mut self.sync_interval_ms, 1..=3_600_000, "a number of milliseconds");
-        memory.read(&mut self.cache_bytes, table);
-        table.number("disk_free_bytes_min", &mut self.disk_free_bytes_min, 1 << 20..=1 << 50, "a number of bytes");
     }
 }

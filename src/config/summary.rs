@@ -7,22 +7,9 @@ use kv_core::key::DEFAULT_BUCKET;
 
 use super::duration::show_ms;
 use super::paths::exposed_key;
-use super::{ClusterConfig, Config, CoordinationKind, EngineKind, RedisPortConfig, Settings, SyncPolicy};
+use super::{ClusterConfig, CoordinationKind, EngineKind, Settings, SyncPolicy};
 
 impl Settings {
-    /// Like [`Config::warnings`], for all keys.
-    pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.config.warnings_with(&self.redis_port);
-        let zero = self.buckets.get(DEFAULT_BUCKET).map(|default| default.database_zero);
-        if zero == Some(DatabaseZero::Default) && self.buckets.contains_key(DatabaseZero::Db0.bucket()) {
-            let reason = "this file gives the bucket default a kind, which makes it database 0";
-            warnings.push(format!("NO DATABASE: Redis clients cannot select the bucket db0: {reason} (buckets.db0)"));
-        }
-        warnings
-    }
-}
-
-impl Config {
     /// One paragraph about this node and the cluster's default guarantees.
     pub fn summary(&self) -> String {
         let (cluster, node) = (&self.cluster, &self.node);
@@ -50,6 +37,7 @@ impl Config {
                 node.weight
             );
         }
+        let default = cluster.buckets.get(DEFAULT_BUCKET).cloned().unwrap_or_default();
         let named = cluster.buckets.keys().filter(|name| *name != DEFAULT_BUCKET).count();
         let others = match named {
             0 => String::new(),
@@ -64,16 +52,12 @@ impl Config {
             cluster.partitions,
             count(cluster.replication.into(), "node"),
             coordination(cluster),
-            guarantees(&cluster.bucket(DEFAULT_BUCKET.as_bytes()).decode(), cluster.replication, cluster.nodes.len()),
+            guarantees(&default, cluster.replication, cluster.nodes.len()),
         )
     }
 
     /// Settings that risk data loss or unauthenticated access. Logged at every start.
     pub fn warnings(&self) -> Vec<String> {
-        self.warnings_with(&RedisPortConfig::default())
-    }
-
-    fn warnings_with(&self, redis_port: &RedisPortConfig) -> Vec<String> {
         let node = &self.node;
         let mut warnings = Vec::new();
         let is_open = node.insecure && node.resp.password.is_none();
@@ -94,10 +78,10 @@ impl Config {
         if let Some(listen) = node.resp.listen.as_ref().filter(|_| is_open && node.resp.is_exposed()) {
             warnings.push(format!("INSECURE: {listen} serves Redis clients without a password (resp.password)"));
         }
-        if redis_port.plaintext && node.resp.is_exposed() && !node.insecure {
+        if node.resp.plaintext && node.resp.is_exposed() && !node.insecure {
             warnings.push("UNENCRYPTED: Redis clients may send passwords and data without TLS (resp.plaintext)".into());
         }
-        if node.is_locked() && node.resp.password.is_some() && !redis_port.plaintext {
+        if node.is_locked() && node.resp.password.is_some() && !node.resp.plaintext {
             warnings.push("UNUSED: resp.password is ignored with tls; create users with kv-cli user add".into());
         }
         let certificates = node.tls.iter().flat_map(|tls| [Some(tls.path()), tls.public().map(|public| public.path())]);
@@ -124,6 +108,11 @@ impl Config {
                 warnings
                     .push("UNSYNCED: a power loss can lose any acknowledged write (storage.sync = \"never\")".into());
             }
+        }
+        let zero = self.cluster.buckets.get(DEFAULT_BUCKET).map(|default| default.database_zero);
+        if zero == Some(DatabaseZero::Default) && self.cluster.buckets.contains_key(DatabaseZero::Db0.bucket()) {
+            let reason = "this file gives the bucket default a kind, which makes it database 0";
+            warnings.push(format!("NO DATABASE: Redis clients cannot select the bucket db0: {reason} (buckets.db0)"));
         }
         warnings
     }

@@ -2,39 +2,51 @@
 
 use std::time::Duration;
 
+use serde::Deserialize;
+
 use super::complaint::Complaint;
 use super::problem::Problems;
 use super::source::Source;
-use super::table::Table;
-
-/// One day, so that sums of timeouts cannot overflow.
-const MS_MAX: i64 = 86_400_000;
+use super::values::{TIB, milliseconds, within};
 
 /// A node's timeouts and intervals.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct Timing {
     /// For requests without their own timeout. The outcome of a write that times out may be unknown.
+    #[serde(deserialize_with = "milliseconds")]
     pub request_timeout_ms: u64,
     /// Time between pings of a peer. Idle peers of a cluster with more than five nodes get fewer.
+    #[serde(deserialize_with = "milliseconds")]
     pub ping_interval_ms: u64,
     /// Silence after which a peer is marked down, its link is closed and fallbacks are used.
+    #[serde(deserialize_with = "milliseconds")]
     pub peer_timeout_ms: u64,
     /// For each step of dialling a peer after the name lookup: TCP, TLS and the handshake.
+    #[serde(deserialize_with = "milliseconds")]
     pub connect_timeout_ms: u64,
     /// Initial reconnect backoff. It doubles on each failure, and the actual delay is 50% to 100% of it.
+    #[serde(deserialize_with = "milliseconds")]
     pub reconnect_min_ms: u64,
+    #[serde(deserialize_with = "milliseconds")]
     pub reconnect_max_ms: u64,
     /// A read is hedged to another replica after the slow one's recent 95th percentile, but no earlier than this.
+    #[serde(deserialize_with = "milliseconds")]
     pub hedge_min_ms: u64,
     /// Upper bound of the hedge delay, also used for a replica without latency history.
+    #[serde(deserialize_with = "milliseconds")]
     pub hedge_max_ms: u64,
     /// Repairs over this rate are skipped and left to later reads.
+    #[serde(deserialize_with = "within::<_, _, 1, TIB>")]
     pub read_repair_bytes_per_s_max: u64,
     /// Time between attempts to deliver hints to live peers.
+    #[serde(deserialize_with = "milliseconds")]
     pub handoff_interval_ms: u64,
     /// Slower requests are logged with a breakdown of their latency.
+    #[serde(deserialize_with = "milliseconds")]
     pub slow_request_ms: u64,
     /// How long requests in flight may run after SIGTERM.
+    #[serde(deserialize_with = "milliseconds")]
     pub drain_timeout_ms: u64,
 }
 
@@ -75,23 +87,6 @@ impl Timing {
     /// How long one Redis command or transaction may work.
     pub fn command_time_max(&self) -> Duration {
         4 * self.request_timeout()
-    }
-
-    pub(super) fn read(&mut self, table: &mut Table) {
-        let mut ms = |key: &str, into: &mut u64| table.number(key, into, 1..=MS_MAX, "a number of milliseconds");
-        ms("request_timeout_ms", &mut self.request_timeout_ms);
-        ms("ping_interval_ms", &mut self.ping_interval_ms);
-        ms("peer_timeout_ms", &mut self.peer_timeout_ms);
-        ms("connect_timeout_ms", &mut self.connect_timeout_ms);
-        ms("reconnect_min_ms", &mut self.reconnect_min_ms);
-        ms("reconnect_max_ms", &mut self.reconnect_max_ms);
-        ms("hedge_min_ms", &mut self.hedge_min_ms);
-        ms("hedge_max_ms", &mut self.hedge_max_ms);
-        ms("handoff_interval_ms", &mut self.handoff_interval_ms);
-        ms("slow_request_ms", &mut self.slow_request_ms);
-        ms("drain_timeout_ms", &mut self.drain_timeout_ms);
-        let repair = &mut self.read_repair_bytes_per_s_max;
-        table.number("read_repair_bytes_per_s_max", repair, 1..=1 << 40, "a number of bytes per second");
     }
 
     pub(super) fn check(&self, source: &Source, problems: &mut Problems) {

@@ -60,7 +60,7 @@ impl PasswordFlags {
     /// Applies `--generate-password`. It may write a file, so only a node that is about to run calls this.
     pub fn set_generated(&self, settings: &mut Settings) -> Result<Replaces, PasswordError> {
         let Some(path) = &self.generate_password else { return Ok(Replaces::Nothing) };
-        if settings.config().node.resp.password.is_some() {
+        if settings.node.resp.password.is_some() {
             return Ok(Replaces::AnyPassword);
         }
         let marker = path.with_added_extension("pending");
@@ -77,7 +77,7 @@ impl PasswordFlags {
             );
         }
         let password = read(path)?;
-        settings.configure(|config| config.node.resp.password = Some(password));
+        settings.node.resp.password = Some(password);
         Ok(Replaces::AnyPasswordOnce { marker })
     }
 }

@@ -46,11 +46,6 @@ pub enum RunError {
 }
 
 /// Runs a node until a signal stops it, or until it has left the cluster.
-pub fn run(config: Config) -> Result<(), RunError> {
-    run_with(config.into())
-}
-
-/// Like [`run`], with every configuration key.
 pub fn run_with(settings: Settings) -> Result<(), RunError> {
     run_with_hooks(settings, StartHooks::default())
 }
@@ -67,15 +62,6 @@ pub fn run_with_hooks(settings: Settings, hooks: StartHooks) -> Result<(), RunEr
 
 /// Blocks while the node runs. Calls `started` when it is ready, and stops when the future from `stop` resolves. Both
 /// are called again after each in-process restart.
-pub fn run_until<F: Future<Output = io::Result<()>>>(
-    config: Config,
-    started: impl FnMut(&Server),
-    stop: impl FnMut() -> F,
-) -> Result<(), RunError> {
-    run_until_with(config.into(), started, stop)
-}
-
-/// Like [`run_until`], with every configuration key.
 pub fn run_until_with<F: Future<Output = io::Result<()>>>(
     settings: Settings,
     mut started: impl FnMut(&Server),
@@ -93,9 +79,10 @@ pub fn run_with_restarts<'a>(
     started: &mut dyn FnMut(&Server),
     stop: &mut dyn FnMut() -> Stop<'a>,
 ) -> Result<(), RunError> {
-    let memory = settings.memory.budget(&settings.config().node.storage);
-    settings.configure(|config| config.node.storage.cache_bytes = memory.cache_bytes);
-    let config = settings.config();
+    let memory = settings.node.storage.budget();
+    // The size stays the same even if the machine's memory changes.
+    settings.node.storage.cache_bytes = Some(memory.cache_bytes);
+    let config = &settings;
     loop {
         let home = match open(config, memory) {
             Ok(home) => home,
@@ -110,7 +97,7 @@ pub fn run_with_restarts<'a>(
         };
         let home: SharedHome = Arc::new(Mutex::new(home));
         // The runtime polls its main future whenever any task has run, which is several times for each request.
-        let result = System::new().block_on(with_own_waker(serve(&settings, hooks, &home, started, stop())));
+        let result = System::new().block_on(with_own_waker(serve(config, hooks, &home, started, stop())));
         // The actors ended with the system, so this should be the last reference.
         let home = Arc::into_inner(home).map(|home| home.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner()));
         let Some(mut home) = home else {
@@ -158,19 +145,18 @@ fn quarantine(home: &mut dyn Home) -> Result<(), StorageError> {
 
 /// Serves until `stop`. Returns the reason if the node ended by itself.
 async fn serve(
-    settings: &Settings,
+    config: &Config,
     hooks: StartHooks<'_>,
     home: &SharedHome,
     started: &mut dyn FnMut(&Server),
     stop: impl Future<Output = io::Result<()>>,
 ) -> Result<Option<Ending>, RunError> {
-    let config = settings.config();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let arbiters = match config.node.arbiters {
         0 => cores,
         arbiters => arbiters as usize,
     };
-    let env = Env::real(arbiters).with_settings(settings.clone());
+    let env = Env::real(arbiters);
     let mut stop = std::pin::pin!(stop);
     let result = tokio::select! {
         biased;

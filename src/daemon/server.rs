@@ -90,8 +90,7 @@ impl Server {
     /// Opens the ports, creates or joins the cluster and starts the node. This waits indefinitely for other nodes, and
     /// meanwhile clients are told that the node is starting. Drop the future to give up.
     ///
-    /// `given` replaces the configured coordination service. The keys that `config` cannot hold come from
-    /// [`Env::with_settings`].
+    /// `given` replaces the configured coordination service.
     #[boxed]
     pub async fn start(
         config: Config,
@@ -160,7 +159,7 @@ impl Server {
             }
         }
         if let Some(port) = redis_port {
-            node.handle.advertise_redis(node.handle.env.settings().failover.clone(), port, stop.subscribe());
+            node.handle.advertise_redis(port, stop.subscribe());
         }
         published.send_replace(Some(node.handle.clone()));
         Ok(Server { node, transactions, address, http, published, stop })

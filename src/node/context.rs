@@ -56,7 +56,7 @@ impl NodeContext {
             Budget { target_bytes_max: config.node.hints.target_bytes_max, bytes_max: config.node.hints.bytes_max };
         let OpenStorage { engine, free_space, was_clean, saved_trees, hints } =
             open(&env, home.clone(), connection.ring.load_full(), budget).await?;
-        stats.storage.attach(&engine, env.settings().memory.budget(&config.node.storage).total_bytes);
+        stats.storage.attach(&engine, config.node.storage.budget().total_bytes);
         let missed = Arc::new(Missed::open(&*engine)?);
         let needs_sync = Arc::new(match NeedsSync::open(&*engine) {
             Err(StorageError::Corrupt { .. }) => NeedsSync::all(connection.ring.load().ring.partitions()),

@@ -194,11 +194,9 @@ impl Directory {
         let file = self.path.join("node.toml");
         let mut settings = loader.load(StartMode::File(&file)).map_err(|error| error.to_string())?;
         let is_advertised = options.key("advertise").is_some();
-        settings.configure(|config| {
-            config.node.resp.listen = redis_address.map(|address| address.to_string());
-            config.cluster.coordination.is_address_new =
-                options.listen.is_none() && !is_advertised && !options.has_new_disk;
-        });
+        settings.node.resp.listen = redis_address.map(|address| address.to_string());
+        settings.cluster.coordination.is_address_new =
+            options.listen.is_none() && !is_advertised && !options.has_new_disk;
         Ok(settings)
     }
 

@@ -72,13 +72,11 @@ pub fn run(mut settings: Settings, mut dump: Dump, parts: Parts) -> ExitCode {
         log::warn!("these directives have no effect: {}", Vec::from_iter(options.without_effect.clone()).join(", "));
     }
     let mut warnings = settings.warnings();
-    settings.configure(|config| {
-        config.node.resp.password.clone_from(&options.password);
-        warnings.extend(open_files::raise_limit(&mut config.node));
-        if let Some(relaxed) = options.relaxed_fsync.filter(|_| config.node.storage.engine != EngineKind::Memory) {
-            relaxed.log_difference(config.node.storage.sync, parts.directory.path.clone());
-        }
-    });
+    settings.node.resp.password.clone_from(&options.password);
+    warnings.extend(open_files::raise_limit(&mut settings.node));
+    if let Some(relaxed) = options.relaxed_fsync.filter(|_| settings.node.storage.engine != EngineKind::Memory) {
+        relaxed.log_difference(settings.node.storage.sync, parts.directory.path.clone());
+    }
     for warning in warnings.iter().chain(&options.module_warnings) {
         log::warn!("{warning}");
     }
@@ -205,7 +203,7 @@ impl Server {
             return std::future::pending().await;
         };
         // It is not known how the other port is mapped to an advertised address.
-        if node.env.settings().failover.advertise.is_none() {
+        if node.config.node.resp.advertise.is_none() {
             node.redis.discovery.ports.get_or_init(|| listeners.ports());
             node.redis.discovery.has_tls_master.store(options.tls.is_master, Ordering::Relaxed);
         }

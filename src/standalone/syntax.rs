@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::{env, fs};
 
+use encoding_rs::UTF_8;
+
 use super::error::{Result, in_file};
 
 const INCLUDE_DEPTH_MAX: usize = 16;
@@ -100,13 +102,15 @@ impl Reader {
     }
 
     fn read_text(&mut self, file: &str, bytes: &[u8]) -> Result<()> {
-        // The comments of a file may be in any other encoding.
-        let decoded = kv_config::decode_text(bytes);
-        let text = decoded.as_ref().map_or(bytes, |text| text.as_bytes());
-        for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
-            if !line.trim_ascii_start().starts_with(b"#") {
+        let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+        for (number, line) in (1..).zip(text.split('\n')) {
+            // The comments of a file may be in any other encoding.
+            if !line.trim_ascii_start().starts_with('#') {
                 let place = format!("{file}:{number}");
-                let words = split(&place, line)?;
+                if is_malformed && line.contains(char::REPLACEMENT_CHARACTER) {
+                    return Err(format!("{place}: the text is not {}", encoding.name()));
+                }
+                let words = split(&place, line.as_bytes())?;
                 self.add(place, words)?;
             }
         }

@@ -99,7 +99,7 @@ impl Group {
             cancellations: Default::default(),
             node: config.id,
             partitions: host.node().ring.load().ring.partitions(),
-            limits: host.node().env.settings().limits(true),
+            limits: host.node().config.limits(true),
             bytes_max: config.limits.message_bytes_max as usize / 4,
             script_time_max: config.timing.request_timeout(),
             replay: host.shared.replay.clone(),

@@ -78,5 +78,5 @@ async fn every_configuration_key_takes_effect() {
 #[tokio::test]
 async fn an_invalid_key_is_refused() {
     let Err(error) = Cluster::builder().set("storage.memory_byte", "1").start().await else { panic!("it started") };
-    assert!(error.to_string().contains("did you mean memory_bytes"), "{error}");
+    assert!(error.to_string().contains("storage.memory_byte: unknown field"), "{error}");
 }

@@ -7,11 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_checkers::history::{Fault, What};
-use kv_config::{Config, NodeEntry, Settings, SyncPolicy};
+use kv_config::{Config, NodeEntry, SyncPolicy};
 use kv_coordination::registry::{STORES, StoreRecord};
-use kv_core::bucket::{BucketSettings, Locality};
-use kv_core::bucket::{CollectionMode, Conflict};
-use kv_core::compat::Bucket;
+use kv_core::bucket::{BucketMap, BucketSettings, CollectionMode, Conflict, Locality};
 use kv_core::id::{NodeId, StoreId};
 use kv_node::cluster::bootstrap::Ending;
 use kv_wire::tls::Tls;
@@ -49,9 +47,11 @@ impl Plan {
         let mut config = Config::default();
         config.cluster.name = NAME.into();
         config.cluster.partitions = 16;
-        if self.has_slow_reads {
-            config.node.storage.cache_bytes = 0;
-        }
+        config.cluster.buckets = self.buckets();
+        // A run must not depend on the memory of the machine.
+        config.node.storage.cache_bytes = Some(if self.has_slow_reads { 0 } else { 128 << 20 });
+        config.node.limits.is_value_limit_auto = false;
+        config.node.resp.redirects = self.has_cluster_clients;
         if let Some(interval_ms) = self.fsync_interval_ms {
             config.node.storage.sync = SyncPolicy::Interval;
             config.node.storage.sync_interval_ms = interval_ms;
@@ -65,30 +65,16 @@ impl Plan {
         if let Some(zones) = self.zones {
             (config.cluster.replication, config.cluster.partitions) = (zones.replication, 4);
         }
-        let lww = Bucket { conflict: Conflict::Lww, ..Bucket::default() };
-        config.cluster.buckets.insert(LWW.into(), lww);
-        let merge = Bucket { collections: CollectionMode::Merge, ..Bucket::default() };
-        config.cluster.buckets.extend(self.merging.is_some().then(|| (MERGE.into(), merge)));
         if self.transactions.is_some() {
             // The bucket uses one partition, and the others only slow down a run.
             config.cluster.partitions = 8;
-            let bucket = Bucket::default().with_transactions(true);
-            config.cluster.buckets.insert(format!("db{TRANSACTIONAL_DATABASE}"), bucket);
         }
         if let Some(exploration) = &self.exploration {
             config.cluster.partitions = exploration.partitions;
             config.cluster.replication = exploration.replication;
-            for (name, bucket) in &exploration.buckets {
-                let BucketSettings { n, w, sloppy, conflict, collections, transactions, .. } = *bucket;
-                let released = Bucket { n, w, sloppy, conflict, collections, ..Bucket::default() };
-                config.cluster.buckets.insert(name.clone(), released.with_transactions(transactions));
-            }
         }
         if self.has_databases {
             config.node.resp.databases = databases::ALL;
-        }
-        if self.has_cluster_clients || self.has_databases && databases::bucket(self.seed).transactions {
-            config.cluster.buckets.insert("default".into(), Bucket::default().with_transactions(true));
         }
         let coordination = &mut config.cluster.coordination;
         coordination.bootstrap = true;
@@ -132,14 +118,16 @@ impl Plan {
         config
     }
 
-    fn machine_options(&self) -> Options {
-        let mut settings = Settings::default();
-        settings.buckets.insert("default".into(), BucketSettings::default());
-        if self.zones.is_some_and(|zones| zones.count > 1) {
-            let local = BucketSettings { locality: Locality::Zone, ..BucketSettings::default() };
-            let names = ["default"].into_iter().chain(self.merging.map(|_| MERGE));
-            settings.buckets.extend(names.map(|name| (name.into(), local.clone())));
+    fn buckets(&self) -> BucketMap {
+        let is_local = self.zones.is_some_and(|zones| zones.count > 1);
+        let locality = if is_local { Locality::Zone } else { Locality::Cluster };
+        let default = BucketSettings { locality, ..BucketSettings::default() };
+        let mut buckets = BucketMap::new();
+        buckets.insert(LWW.into(), BucketSettings { conflict: Conflict::Lww, ..BucketSettings::default() });
+        if self.merging.is_some() {
+            buckets.insert(MERGE.into(), BucketSettings { collections: CollectionMode::Merge, ..default.clone() });
         }
+        buckets.insert("default".into(), default);
         if let Some(workload) = self.transactions {
             let bucket = BucketSettings {
                 transactions: true,
@@ -147,23 +135,26 @@ impl Plan {
                 shards: workload.shards.unwrap_or(1),
                 ..BucketSettings::default()
             };
-            settings.buckets.insert(format!("db{TRANSACTIONAL_DATABASE}"), bucket);
+            buckets.insert(format!("db{TRANSACTIONAL_DATABASE}"), bucket);
         }
         if let Some(exploration) = &self.exploration {
-            settings.buckets.extend(exploration.buckets.clone());
+            buckets.extend(exploration.buckets.clone());
         }
         if self.has_cluster_clients {
-            settings.failover.redirects = true;
-            settings.buckets.insert("default".into(), cluster_clients::bucket());
+            buckets.insert("default".into(), cluster_clients::bucket());
         }
         if self.has_databases {
-            settings.buckets.insert("default".into(), databases::bucket(self.seed));
+            buckets.insert("default".into(), databases::bucket(self.seed));
         }
         // In the other plans, the clients that need strict quorums ask for them.
-        for bucket in settings.buckets.values_mut() {
+        for bucket in buckets.values_mut() {
             bucket.resp_strict = self.has_strict_database;
         }
-        Options { settings, has_clock_drift: self.has_clock_drift(), is_supervised: self.exploration.is_some() }
+        buckets
+    }
+
+    fn machine_options(&self) -> Options {
+        Options { has_clock_drift: self.has_clock_drift(), is_supervised: self.exploration.is_some() }
     }
 
     pub fn has_clock_drift(&self) -> bool {

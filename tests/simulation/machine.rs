@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use kv_checkers::history::What;
 use kv_checkers::history::transactions::CLOCK_DRIFT_MAX;
-use kv_config::{Config, Settings};
+use kv_config::Config;
 use kv_coordination::nookeeper::Nookeeper;
 use kv_core::hint;
 use kv_core::id::StoreId;
@@ -42,7 +42,6 @@ const RESTART_DELAY: Duration = Duration::from_secs(2);
 /// What a machine needs beside its node's [`Config`].
 #[derive(Clone)]
 pub struct Options {
-    pub settings: Settings,
     pub has_clock_drift: bool,
     /// Whether a supervisor restarts the process after an error. Otherwise such an exit fails the run.
     pub is_supervised: bool,
@@ -375,8 +374,7 @@ impl Machine {
         self.recorder.record(What::Started { store: home.identity().store });
         let home: SharedHome = Arc::new(Mutex::new(home));
         let (skew_ms, sync_us_max, observer) = (self.skew_ms.clone(), self.sync_us_max.clone(), self.recorder.clone());
-        let mut env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer })
-            .with_settings(self.options.settings.clone());
+        let mut env = Env::simulated(1, Simulated { seed, skew_ms, sync_us_max, observer });
         if self.options.has_clock_drift {
             env = env.with_clock_rate(if seed % 2 == 0 { 1.0 - CLOCK_DRIFT_MAX } else { 1.0 + CLOCK_DRIFT_MAX });
         }

@@ -69,7 +69,7 @@ impl WatchedEngine {
             unsynced: Mutex::default(),
             sync_interval: (config.sync == SyncPolicy::Interval).then_some(config.sync_interval_ms * 1000),
             unsynced_since: Mutex::default(),
-            checks: (config.cache_bytes == 0).then(AtomicU64::default),
+            checks: (config.cache_bytes == Some(0)).then(AtomicU64::default),
         }
     }
 

@@ -323,7 +323,7 @@ impl Arguments {
         }?;
         // A temporary node is a new cluster at each start.
         if scratch.is_some() {
-            settings.configure(|config| config.cluster.coordination.is_address_new = true);
+            settings.cluster.coordination.is_address_new = true;
         }
         Ok(Start { settings, log_format: self.log_format, password: self.password, scratch })
     }
@@ -332,7 +332,7 @@ impl Arguments {
     pub fn http_listen(self) -> Result<String, String> {
         let listen = match self.overrides.http.clone() {
             Some(listen) => Some(listen).filter(|listen| listen != "none"),
-            None => self.start().map_err(|error| error.to_string())?.settings.config().node.http.listen.clone(),
+            None => self.start().map_err(|error| error.to_string())?.settings.node.http.listen.clone(),
         };
         listen.ok_or_else(|| "the node has no HTTP port to query; set http.listen (--http)".into())
     }

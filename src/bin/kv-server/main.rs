@@ -45,19 +45,18 @@ fn main() -> ExitCode {
             return ExitCode::from(EXIT_MISUSE);
         }
     };
-    let config = settings.config();
     match command {
         None | Some(Command::Redis | Command::Demo(_) | Command::LocalCluster { .. } | Command::Health { .. }) => {}
         Some(Command::Rescue(_)) => {}
         Some(Command::Check) => {
             // The reader may close the pipe after the first line.
-            _ = writeln!(io::stdout(), "ok\n{}", config.summary());
+            _ = writeln!(io::stdout(), "ok\n{}", settings.summary());
             return ExitCode::SUCCESS;
         }
-        Some(Command::Recover { yes }) => return offline::run(config, || recover::run(config, yes)),
+        Some(Command::Recover { yes }) => return offline::run(&settings, || recover::run(&settings, yes)),
         Some(Command::Salvage { snapshot, yes }) => {
             let run = if snapshot { salvage::run_for_snapshot } else { salvage::run };
-            return offline::run(config, || run(config, yes));
+            return offline::run(&settings, || run(&settings, yes));
         }
     }
     let replaces = match password.set_generated(&mut settings) {
@@ -67,18 +66,17 @@ fn main() -> ExitCode {
             return ExitCode::from(EXIT_MISUSE);
         }
     };
-    let config = settings.config();
-    logging::start(config.node.id, log_format, "");
-    log::info!("kv-server {}: {}", env!("CARGO_PKG_VERSION"), config.summary());
+    logging::start(settings.node.id, log_format, "");
+    log::info!("kv-server {}: {}", env!("CARGO_PKG_VERSION"), settings.summary());
     if let Some(scratch) = &scratch {
         log::info!("DEV: a single node; {} is deleted when it stops", scratch.path().display());
     }
     let mut warnings = settings.warnings();
-    settings.configure(|config| warnings.extend(open_files::raise_limit(&mut config.node)));
+    warnings.extend(open_files::raise_limit(&mut settings.node));
     for warning in warnings {
         log::warn!("{warning}");
     }
-    let data_dir = settings.config().node.data_dir.clone();
+    let data_dir = settings.node.data_dir.clone();
     let enforce_password = |node| Box::pin(password::enforce(node, replaces.clone())) as _;
     let hooks = kv_daemon::server::StartHooks { open_redis: None, before_clients: Some(&enforce_password) };
     match kv_daemon::process::run_with_hooks(settings, hooks) {

@@ -28,8 +28,8 @@ fn the_number_of_voters_is_odd() {
             "node 4 is not in the node list, which has 1, 2, 3; correct the id or add the node to the list",
         ),
         ("voters = [1, 2, 1]", "node 1 is listed twice; remove the duplicate"),
-        ("voters = [1, \"2\", 3]", "found an array, expected a list of node ids, as in [1, 2, 3]"),
-        ("voters = 1", "found 1, expected a list of node ids, as in [1, 2, 3]"),
+        ("voters = [1, \"2\", 3]", "invalid type: string \"2\", expected u32"),
+        ("voters = 1", "invalid type: integer `1`, expected a sequence"),
     ] {
         assert_eq!(one(with(keys)), format!("c.toml:12: coordination.voters: {message}"), "{keys}");
     }
@@ -75,13 +75,10 @@ fn timeouts_must_be_consistent() {
             "session_timeout_ms: 1999 is less than twice coordination.election_timeout_ms = 1000: \
              every leader election would expire all sessions",
         ),
-        (
-            "session_timeout_ms = 999",
-            "session_timeout_ms: found 999, expected a number of milliseconds from 1000 to 600000",
-        ),
-        ("snapshot_every = 1", "snapshot_every: found 1, expected a number of log entries from 100 to 10000000"),
-        ("kind = \"etcd\"", "kind: found \"etcd\", expected \"embedded\" or \"zookeeper\""),
-        ("bootstrap = 1", "bootstrap: found 1, expected true or false"),
+        ("session_timeout_ms = 999", "session_timeout_ms: found 999, expected a number from 1000 to 600000"),
+        ("snapshot_every = 1", "snapshot_every: found 1, expected a number from 100 to 10000000"),
+        ("kind = \"etcd\"", "kind: unknown variant `etcd`, expected `embedded` or `zookeeper`"),
+        ("bootstrap = 1", "bootstrap: invalid type: integer `1`, expected a boolean"),
     ] {
         assert_eq!(one(with(keys)), format!("c.toml:12: coordination.{message}"), "{keys}");
     }
@@ -137,9 +134,9 @@ fn bootstrap_is_implied_without_a_file() {
     assert!(!load(NODE, CLUSTER).unwrap().cluster.coordination.bootstrap);
     assert!(with("bootstrap = true").unwrap().cluster.coordination.bootstrap);
     let none = Overrides::default();
-    let short = Config::from_servers(NodeId(1), "localhost:1", "1|localhost:1", &none).unwrap();
+    let short = short_form(1, "localhost:1", "1|localhost:1", &none).unwrap();
     assert!(short.cluster.coordination.bootstrap);
-    assert!(Config::dev(Path::new("d"), &none).unwrap().cluster.coordination.bootstrap);
+    assert!(dev("d", &none).unwrap().cluster.coordination.bootstrap);
 }
 
 #[test]
@@ -176,5 +173,5 @@ fn a_single_voter_among_several_nodes_causes_a_warning() {
     let warnings = with("voters = [2]").unwrap().warnings();
     assert!(warnings.len() == 1 && warnings[0].starts_with("SINGLE VOTER: while node 2 is down, "), "{warnings:?}");
     assert!(with("kind = \"zookeeper\"\nservers = \"a:1\"").unwrap().warnings().is_empty());
-    assert!(Config::dev(Path::new("d"), &Overrides::default()).unwrap().warnings().is_empty());
+    assert!(dev("d", &Overrides::default()).unwrap().warnings().is_empty());
 }

@@ -79,10 +79,10 @@ fn arguments_join_with_or_without_a_file() {
     assert!(refused.starts_with("--join (KV_JOIN): join and cluster are mutually exclusive"), "{refused}");
 
     let whole = Overrides { listen: Some("localhost:4".into()), data_dir: Some("d".into()), ..join.clone() };
-    let config = Config::join(&whole).unwrap();
+    let config = Loader::new(&whole).load(StartMode::Join).unwrap();
     assert_eq!((config.node.id, config.node.entry().address), (NodeId(0), "localhost:4".into()));
     assert_eq!(
-        Config::join(&join).unwrap_err().to_string(),
+        Loader::new(&join).load(StartMode::Join).unwrap_err().to_string(),
         "command line: data_dir: is missing; expected this node's data directory, relative to this file (or \
          --data-dir)\n\
          command line: listen: is missing; expected host:port to listen on (or --listen)"

@@ -1,4 +1,4 @@
-//! Checks the exact text of every configuration error, and the reference file against the defaults.
+//! Checks the text of the configuration errors, and the reference file against the defaults.
 
 mod cluster;
 mod coordination;
@@ -11,7 +11,6 @@ mod syntax;
 use std::fs;
 use std::path::Path;
 
-use kv_core::compat::Bucket;
 use kv_core::id::NodeId;
 
 use super::*;
@@ -48,6 +47,14 @@ fn load_in(folder: &Path, overrides: &Overrides) -> Result<Config, Vec<String>> 
 
 fn load(node: &str, cluster: &str) -> Result<Config, Vec<String>> {
     load_with(node, cluster, &Overrides::default())
+}
+
+fn short_form(id: u32, listen: &str, servers: &str, overrides: &Overrides) -> Result<Config, ConfigError> {
+    Loader::new(overrides).load(StartMode::ShortForm { id: NodeId(id), listen, servers })
+}
+
+fn dev(data_dir: &str, overrides: &Overrides) -> Result<Config, ConfigError> {
+    Loader::new(overrides).load(StartMode::Dev(Path::new(data_dir)))
 }
 
 /// The single error for [`NODE`] followed by `rest`, which starts on line 4.

@@ -27,7 +27,7 @@ fn cluster_id_and_data_dir_are_required() {
 #[test]
 fn a_wrong_id_is_not_compared_with_the_list() {
     let node = NODE.replace("id = 1", "id = 0\nadvertise = \"127.0.0.1:7002\"");
-    assert_eq!(one(load(&node, CLUSTER)), "n.toml:2: id: found 0, expected a node id from 1 to 4294967295");
+    assert_eq!(one(load(&node, CLUSTER)), "n.toml:2: id: found 0, expected a number from 1 to 4294967295");
 }
 
 #[test]
@@ -148,34 +148,30 @@ fn invalid_values_are_reported_with_the_expected_ones() {
     for (key, message) in [
         ("listen = \"a\"", "listen: 'a' has no port; give host:port, for example 127.0.0.1:8000"),
         ("listen = 8000", "listen: found 8000, expected a string of 1 to 255 bytes"),
-        ("insecure = \"yes\"", "insecure: found \"yes\", expected true or false"),
-        ("arbiters = -1", "arbiters: found -1, expected a number of threads from 0 to 1024"),
-        ("storage = [1]", "storage: found an array, expected a table"),
-        ("storage.engine = \"rocks\"", "storage.engine: found \"rocks\", expected \"fjall\" or \"memory\""),
-        ("storage.sync = true", "storage.sync: found true, expected \"always\" or \"interval\" or \"never\""),
+        ("insecure = \"yes\"", "insecure: invalid type: string \"yes\", expected a boolean"),
+        ("arbiters = -1", "arbiters: found -1, expected a number from 0 to 1024"),
+        ("storage = 1", "storage: invalid type: integer `1`, expected a table"),
+        ("storage.engine = \"rocks\"", "storage.engine: unknown variant `rocks`, expected `fjall` or `memory`"),
         (
             "storage.cache_bytes = 1.5",
-            "storage.cache_bytes: found 1.5, expected \"auto\" or a number of bytes from 1048576 to 17592186044416",
+            "storage.cache_bytes: found 1.5, expected \"auto\" or a number from 1048576 to 17592186044416",
         ),
         (
             "storage = { memory_bytes = 200000000, cache_bytes = 200000000 }",
             "storage.cache_bytes: found 200000000, expected \"auto\" or less than storage.memory_bytes, which includes \
              the cache",
         ),
-        ("limits.key_bytes_max = 0", "limits.key_bytes_max: found 0, expected a number of bytes from 1 to 32768"),
+        ("limits.key_bytes_max = 0", "limits.key_bytes_max: found 0, expected a number from 1 to 32768"),
+        ("limits.connections_max = 0", "limits.connections_max: found 0, expected a number from 1 to 1000000"),
         (
-            "limits.connections_max = 0",
-            "limits.connections_max: found 0, expected a number of connections from 1 to 1000000",
-        ),
-        (
-            "timing.ping_interval_ms = 99999999999999999999",
-            "timing.ping_interval_ms: found 99999999999999999999, expected a number of milliseconds from 1 to 86400000",
+            "timing.ping_interval_ms = 9999999999",
+            "timing.ping_interval_ms: found 9999999999, expected a number from 1 to 86400000",
         ),
     ] {
         assert_eq!(node_refusal(key), format!("n.toml:4: {message}"), "{key}");
     }
     let cluster = NODE.replace("\"c.toml\"", "{ name = \"t\" }");
-    assert_eq!(one(load(&cluster, CLUSTER)), "n.toml:1: cluster: found a table, expected a path");
+    assert_eq!(one(load(&cluster, CLUSTER)), "n.toml:1: cluster: found { name = \"t\" }, expected a path");
 }
 
 #[test]
@@ -233,19 +229,18 @@ fn values_that_contradict_each_other_are_refused() {
 #[test]
 fn a_server_list_makes_a_cluster() {
     let servers = "1|localhost:8000,2|localhost:8001,3|localhost:8002,4|localhost:8003";
-    let config = Config::from_servers(NodeId(2), "127.0.0.1:9001", servers, &Overrides::default()).unwrap();
+    let config = short_form(2, "127.0.0.1:9001", servers, &Overrides::default()).unwrap();
     assert_eq!((config.cluster.replication, config.cluster.nodes.len(), config.cluster.partitions), (3, 4, 256));
     assert_eq!((config.node.id, config.node.listen.as_str()), (NodeId(2), "127.0.0.1:9001"));
     assert_eq!((config.node.advertise.as_str(), config.node.data_dir), ("localhost:8001", "data/node2".into()));
-    let two =
-        Config::from_servers(NodeId(1), "a:1", "1|a:1,2|b:1", &Overrides { insecure: true, ..Default::default() });
+    let two = short_form(1, "a:1", "1|a:1,2|b:1", &Overrides { insecure: true, ..Default::default() });
     assert_eq!(two.unwrap().cluster.replication, 2);
 }
 
 #[test]
 fn a_bad_short_form_is_refused() {
     let refusal = |id, listen: &str, servers: &str| {
-        Config::from_servers(NodeId(id), listen, servers, &Overrides::default()).unwrap_err().to_string()
+        short_form(id, listen, servers, &Overrides::default()).unwrap_err().to_string()
     };
     assert_eq!(
         refusal(1, "localhost:1", "1:localhost:1"),
@@ -263,11 +258,11 @@ fn a_bad_short_form_is_refused() {
 
 #[test]
 fn a_dev_node_is_a_cluster_of_its_own() {
-    let config = Config::dev(Path::new("scratch"), &Overrides::default()).unwrap();
+    let config = dev("scratch", &Overrides::default()).unwrap();
     assert_eq!((config.node.listen.as_str(), config.node.data_dir.as_path()), ("127.0.0.1:8000", Path::new("scratch")));
     assert_eq!((config.cluster.replication, config.cluster.nodes.len()), (1, 1));
     let free = Overrides { listen: Some("[::1]:0".into()), data_dir: Some("mine".into()), ..Default::default() };
-    let config = Config::dev(Path::new("scratch"), &free).unwrap();
+    let config = dev("scratch", &free).unwrap();
     let port = config.node.listen.strip_prefix("[::1]:").unwrap().parse::<u16>().unwrap();
     assert!(port > 0 && config.cluster.nodes[0].address == config.node.listen);
     assert_eq!(config.node.data_dir, Path::new("mine"));

@@ -1,13 +1,9 @@
 //! Checks that `config/reference.toml` shows and explains every key with its default.
 
-use super::super::problem::Problems;
-use super::super::table::read_file;
+use super::super::source::Source;
 use super::*;
 
 const REFERENCE: &str = include_str!("../../../config/reference.toml");
-
-/// Shown as comments, because they have no default: each of their values is a choice.
-const CHOICES: [&str; 2] = ["buckets.default.transactions", "transactional_databases"];
 
 /// The cluster file and the node file.
 fn halves() -> (&'static str, &'static str) {
@@ -24,30 +20,20 @@ fn with_alternative(half: &str) -> String {
     [&before[..section], &lines.collect::<Vec<_>>().join("\n"), "\n", after].concat()
 }
 
-/// Reads both files without cross-key checks. Also returns the keys that they omit.
-fn read(cluster: &str, node: &str) -> (Config, Vec<String>) {
-    let (settings, left_out) = read_settings(cluster, node);
-    (settings.config, left_out)
-}
-
-fn read_settings(cluster: &str, node: &str) -> (Settings, Vec<String>) {
-    let (mut all, mut problems, mut path) = (Settings::default(), Problems::default(), Default::default());
-    let read_cluster =
-        read_file("cluster", cluster, &mut problems, |table| all.config.cluster.read(&mut all.buckets, table));
-    let read_node = read_file("node", node, &mut problems, |table| all.read_node(&mut path, table));
-    let sources = [read_cluster, read_node].map(|source| source.expect("TOML"));
-    let left_out = sources.iter().flat_map(|source| source.defaulted().clone()).collect();
-    (problems.into_result(all).unwrap_or_else(|error| panic!("{error}")), left_out)
+/// Reads both files, and the node file without the checks that span several keys.
+fn read(cluster: &str, node: &str) -> Option<Config> {
+    let cluster = ClusterConfig::read(cluster, &[], Source::default()).ok()?;
+    Some(Config { cluster, node: toml::from_str(node).unwrap() })
 }
 
 #[test]
 fn the_reference_shows_the_defaults() {
     let (cluster, node) = halves();
-    let (mut shown, _) = read(cluster, node);
+    let mut shown = read(cluster, node).unwrap();
     let voters = std::mem::take(&mut shown.cluster.coordination.voters);
     assert_eq!(voters, shown.cluster.voters(), "by default the lowest three vote");
+    shown.node.cluster.clear();
     assert_eq!(shown, Config::default());
-    assert_eq!(read_settings(cluster, node).0.buckets, Settings::default().buckets);
 }
 
 #[test]
@@ -56,7 +42,8 @@ fn the_reference_shows_the_table_of_bucket_properties() {
     for property in kv_core::bucket::PROPERTIES {
         section.extend(property.description().map(|line| format!("# {line}\n")));
         let value = property.get(&kv_core::bucket::BucketSettings::of_new_cluster());
-        if CHOICES.contains(&format!("buckets.default.{}", property.name).as_str()) {
+        // It has no default: each of its values is a choice.
+        if property.name == "transactions" {
             section += "# ";
         }
         section += &format!("{} = {}\n", property.name, value.parse().unwrap_or(toml::Value::String(value)));
@@ -64,18 +51,46 @@ fn the_reference_shows_the_table_of_bucket_properties() {
     assert!(REFERENCE.contains(&section), "config/reference.toml needs this section:\n{section}");
 }
 
+/// The error for an unknown key lists the valid keys of its table.
 #[test]
 fn the_reference_leaves_no_key_out() {
     let (cluster, node) = halves();
-    let instead = read(&with_alternative(cluster), &with_alternative(node)).1;
-    let left_out = read(cluster, node).1.into_iter();
-    let left_out: Vec<_> = left_out.filter(|key| !repeats(key) && instead.contains(key)).collect();
-    assert_eq!(left_out, CHOICES);
+    let mut left_out = Vec::new();
+    for (half, refusal) in [(cluster, cluster_error as fn(&str) -> String), (node, node_error)] {
+        let pages = [half, &with_alternative(half)].map(|page| page.parse::<toml::Table>().unwrap());
+        let mut tables = vec![String::new()];
+        while let Some(table) = tables.pop() {
+            let header = match table.as_str() {
+                "" => String::new(),
+                "nodes" => "[[nodes]]".into(),
+                name => format!("[{name}]"),
+            };
+            let refused = refusal(&format!("{header}\nunknown = 1"));
+            for key in refused.split('`').skip(3).step_by(2) {
+                let shown = pages.iter().find_map(|page| match page.get(&table) {
+                    Some(toml::Value::Array(entries)) => entries[0].get(key),
+                    Some(section) => section.get(key),
+                    None => page.get(key),
+                });
+                match shown {
+                    None => left_out.push(key.to_owned()),
+                    // Another test covers the properties of buckets.
+                    Some(value) if value.is_table() && key != "buckets" || key == "nodes" => tables.push(key.into()),
+                    Some(_) => {}
+                }
+            }
+            assert!(refused.contains("expected one of `"), "{refused}");
+        }
+    }
+    assert_eq!(left_out, ["transactional_databases"]);
 }
 
-/// Only the first `[[nodes]]` table shows the optional keys.
-fn repeats(key: &str) -> bool {
-    key.starts_with("nodes[1].") || key.starts_with("nodes[2].")
+fn cluster_error(text: &str) -> String {
+    one(load(NODE, text))
+}
+
+fn node_error(text: &str) -> String {
+    one(load(text, CLUSTER))
 }
 
 #[test]
@@ -142,9 +157,10 @@ fn each_number_is_read_into_its_own_field() {
                 .flat_map(|line| [line, "\n"])
                 .collect()
         };
-        let config = read_settings(&change(cluster, 0), &change(node, cluster.lines().count())).0;
+        // A neighbor of some numbers of the cluster file contradicts another key, which shows that it was read.
+        let Some(config) = read(&change(cluster, 0), &change(node, cluster.lines().count())) else { continue };
         assert!(!seen.contains(&config), "{key}, line {}", i + 1);
         seen.push(config);
     }
-    assert!(seen.len() > 35 && !seen.contains(&read_settings(cluster, node).0));
+    assert!(seen.len() > 35 && !seen.contains(&read(cluster, node).unwrap()));
 }

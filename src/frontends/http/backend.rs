@@ -135,7 +135,7 @@ impl Backend {
     /// Like [`Backend::read_body`], with the limit of a bucket.
     pub async fn read_value(&self, bucket: &[u8], headers: &HeaderMap, body: web::Payload) -> HttpResult<Bytes> {
         let (limit, time_limit) = self.with_node(|node| {
-            let limits = node.env.settings().limits(node.ring.load().buckets.is_transactional(bucket));
+            let limits = node.config.limits(node.ring.load().buckets.is_transactional(bucket));
             (limits.value_bytes_max, Duration::from_millis(node.config.node.limits.idle_timeout_ms))
         })?;
         let too_large = || {

@@ -12,7 +12,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::HOST;
 use actix_web::middleware::Next;
 use actix_web::{Error, ResponseError, web};
-use kv_config::{ClusterConfig, FailoverConfig, NodeConfig};
+use kv_config::{ClusterConfig, NodeConfig};
 
 use super::auth::Authenticated;
 use super::error::{HttpError, HttpResult};
@@ -29,8 +29,8 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    pub fn new(node: &NodeConfig, cluster: &ClusterConfig, failover: &FailoverConfig, bound: IpAddr) -> Hosts {
-        let own = [&node.listen, &node.advertise].into_iter().chain(&node.http.listen).chain(&failover.advertise);
+    pub fn new(node: &NodeConfig, cluster: &ClusterConfig, bound: IpAddr) -> Hosts {
+        let own = [&node.listen, &node.advertise].into_iter().chain(&node.http.listen).chain(&node.resp.advertise);
         let addresses = own.chain(&node.join).chain(cluster.nodes.iter().map(|entry| &entry.address));
         // A page of an allowed origin may use the node anyway, so rebinding its name gains nothing.
         let origins = node.http.cors_origins.iter().map(|origin| origin.split_once("://").map_or(&**origin, |it| it.1));
@@ -105,9 +105,10 @@ mod tests {
 
     /// Returns those of `authorities` that a node which is bound to `bound` allows.
     fn allowed<'a>(bound: &str, origin: &str, authorities: &'a str) -> Vec<&'a str> {
-        let mut node = NodeConfig { advertise: "db1.shop.example:8000".into(), ..NodeConfig::default() };
+        let mut node = NodeConfig::default();
+        node.advertise = "db1.shop.example:8000".into();
         node.http.cors_origins = vec![origin.into()];
-        let hosts = Hosts::new(&node, &ClusterConfig::default(), &FailoverConfig::default(), bound.parse().unwrap());
+        let hosts = Hosts::new(&node, &ClusterConfig::default(), bound.parse().unwrap());
         authorities.split(' ').filter(|authority| hosts.allow(host_of(authority))).collect()
     }
 

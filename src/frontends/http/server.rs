@@ -40,7 +40,7 @@ impl Http {
         let address = listener.local_addr().map_err(listen_error)?;
         let (stop, stopped) = watch::channel(false);
         // Unlike `config`, the front end has the names that the listen addresses were resolved from.
-        let hosts = Hosts::new(&frontend.config, &config.cluster, &frontend.env.settings().failover, address.ip());
+        let hosts = Hosts::new(&frontend.config, &config.cluster, address.ip());
         let worker = Worker {
             frontend: frontend.clone(),
             policy,

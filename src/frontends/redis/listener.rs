@@ -217,7 +217,7 @@ impl Incoming {
                 limits_secrets: false,
             };
         }
-        let allows_plaintext = self.frontend.env.settings().redis_port.plaintext;
+        let allows_plaintext = self.frontend.config.resp.plaintext;
         let allows_anonymous = allows_plaintext && self.frontend.config.resp.password.is_some();
         PortPolicy { allows_plaintext, allows_anonymous, ..PortPolicy::default() }
     }
@@ -233,7 +233,7 @@ impl Incoming {
     async fn handshake(&self, stream: Stream) -> io::Result<Option<(Stream, Dispatcher, Input)>> {
         let Incoming { frontend, from, .. } = self;
         if let Stream::Plain(Socket::Real(stream)) = &stream {
-            enable_keepalive(stream, frontend.env.settings().redis_port.tcp_keepalive_s)
+            enable_keepalive(stream, frontend.config.resp.tcp_keepalive_s)
                 .unwrap_or_else(|error| log::debug!("no keepalive for {from}: {error}"));
         }
         let mut stream = match (&self.tls, &self.shared.standalone) {

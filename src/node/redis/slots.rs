@@ -55,7 +55,7 @@ impl NodeHandle {
     pub async fn look_up_slots(&self, arbiter: usize) -> Option<Arc<SlotMap>> {
         let began = self.env.uptime();
         let new = || SlotPrimaries::new(self.config.node.id);
-        if !self.env.settings().failover.redirects {
+        if !self.config.node.resp.redirects {
             let topology = self.topology(arbiter, None).await?;
             let mut primaries = new();
             primaries.observe(&self.probable_primaries(&topology), true, began);

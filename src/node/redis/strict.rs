@@ -22,7 +22,7 @@ impl NodeHandle {
         let knows_choices = gate.allowed_at_start(Feature::Version10)
             || gate.allows(Feature::Version10) && self.inner.store.has_read_registry();
         // The node stores the choice of its own configuration, but may serve clients before it has done so.
-        let configured = &self.env.settings().buckets;
+        let configured = &self.config.cluster.buckets;
         let own = str::from_utf8(bucket).ok().and_then(|name| configured.get(name));
         let is_chosen = own.or(configured.get(DEFAULT_BUCKET)).is_some_and(|settings| !settings.resp_strict);
         knows_choices && !is_chosen && !mutant!(SloppyByDefault)

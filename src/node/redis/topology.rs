@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use kv_config::FailoverConfig;
+use kv_config::RespConfig;
 use kv_core::id::{NodeId, StoreId};
 use kv_core::impairment::Fitness;
 use kv_core::ring::StandIn;
@@ -70,7 +70,7 @@ pub struct Discovery {
     pub ports: OnceLock<RedisPorts>,
     /// `tls-replication`, with which a real sentinel names the TLS port even to a client that asks without TLS.
     pub has_tls_master: AtomicBool,
-    config: OnceLock<FailoverConfig>,
+    config: OnceLock<RespConfig>,
     state: Mutex<State>,
     /// When the last shared lookup ended, and the peers that it asked.
     shared: tokio::sync::Mutex<Option<(Moment, Arc<Vec<StoreId>>)>>,
@@ -91,7 +91,7 @@ struct State {
 
 impl Discovery {
     pub fn is_cluster_mode(&self) -> bool {
-        self.config.get().is_some_and(FailoverConfig::is_cluster_mode)
+        self.config.get().is_some_and(RespConfig::is_cluster_mode)
     }
 
     pub fn has_cluster_commands(&self) -> bool {
@@ -110,9 +110,10 @@ impl Discovery {
 
 impl NodeHandle {
     /// Offers this node's Redis port to clients, and announces changes of the master, until `stop` changes.
-    pub fn advertise_redis(&self, config: FailoverConfig, bound_port: u16, mut stop: watch::Receiver<bool>) {
+    pub fn advertise_redis(&self, bound_port: u16, mut stop: watch::Receiver<bool>) {
         let (node, store, started_ms) = (self.config.node.id, self.start.store, self.env.wall_ms());
-        let address = self.redis.discovery.config.get_or_init(|| config).address(&self.config.node, bound_port);
+        self.redis.discovery.config.get_or_init(|| self.config.node.resp.clone());
+        let address = self.config.node.redis_address(bound_port);
         lock(&self.redis.discovery.state).own = address.map(|(host, port)| Endpoint {
             node,
             store,
@@ -137,7 +138,7 @@ impl NodeHandle {
                 if std::mem::replace(&mut users_version, latest) != latest {
                     handle.redis.broker.disconnect_revoked();
                 }
-                if handle.env.settings().failover.redirects || handle.is_master_watched() {
+                if handle.config.node.resp.redirects || handle.is_master_watched() {
                     tokio::select! {
                         biased;
                         _ = stop.changed() => break,
@@ -223,7 +224,7 @@ impl NodeHandle {
         let bucket = self.ring.load().database_zero();
         let leader_term = led.iter().find(|group| group.bucket.as_bytes() == bucket).map(|group| group.term);
         let is_leaving = self.ring.load().ring.stands_in(self.start.store) == StandIn::Never;
-        if is_leaving && self.env.settings().failover.redirects {
+        if is_leaving && self.config.node.resp.redirects {
             return None;
         }
         let ports = self.redis.discovery.ports.get().copied();
@@ -235,7 +236,7 @@ impl NodeHandle {
         let view = self.ring.load();
         let bucket = view.database_zero();
         // Without redirects each primary answers for all keys, so a client that asks several would count keys twice.
-        let would_repeat_keys = self.is_strict_database(bucket) && !self.env.settings().failover.redirects;
+        let would_repeat_keys = self.is_strict_database(bucket) && !self.config.node.resp.redirects;
         view.buckets.shards(bucket).len() == 1 || view.buckets.is_unused_database(bucket) || would_repeat_keys
     }
 

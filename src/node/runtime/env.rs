@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix::prelude::*;
-use kv_config::Settings;
 use kv_coordination::clock;
 use kv_core::id::StoreId;
 use kv_core::key::Key;
@@ -136,7 +135,6 @@ pub struct Env {
     hybrid: Arc<HybridClock>,
     watchdog: Arc<Watchdog>,
     workers: Workers,
-    settings: Arc<Settings>,
 }
 
 /// The parameters that a simulation controls.
@@ -176,7 +174,6 @@ impl Env {
             hybrid: Arc::default(),
             watchdog,
             workers: Workers::with_threads(arbiters, computations),
-            settings: Arc::default(),
         }
     }
 
@@ -195,23 +192,12 @@ impl Env {
             hybrid: Arc::default(),
             watchdog: Arc::default(),
             workers: Workers::simulated(),
-            settings: Arc::default(),
         }
-    }
-
-    /// Gives the node the configuration keys that a `Config` cannot hold.
-    #[must_use]
-    pub fn with_settings(self, settings: Settings) -> Env {
-        Env { settings: Arc::new(settings), ..self }
     }
 
     #[must_use]
     pub fn with_clock_rate(self, clock_rate: f64) -> Env {
         Env { clock_rate, ..self }
-    }
-
-    pub fn settings(&self) -> &Settings {
-        &self.settings
     }
 
     pub fn arbiters(&self) -> usize {

@@ -203,7 +203,7 @@ impl Source {
         let config = &node.config.node;
         let collector = Collector::new(kv_import::load::Target {
             partitions: node.ring.load().ring.partitions(),
-            limits: node.env.settings().limits(true),
+            limits: node.config.limits(true),
             page_bytes_max: config.limits.message_bytes_max as usize / 4,
             // The cache is still empty.
             memory_bytes: config.storage.records_bytes().clamp(SORT_BYTES_MIN, SORT_BYTES_MAX) as usize,

@@ -133,8 +133,8 @@ impl Builder {
             self.keys.iter().for_each(|(key, value)| loader.set(key, value, "Builder::set"));
             let loaded = loader.load(StartMode::Nodes(&list));
             let mut settings = loaded.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-            settings.configure(|config| config.cluster.coordination.is_address_new = true);
-            self.configure.iter().for_each(|change| settings.configure(change));
+            settings.cluster.coordination.is_address_new = true;
+            self.configure.iter().for_each(|change| change(&mut settings));
             all.insert(id, settings);
         }
         let mut cluster = Cluster { running: BTreeMap::new(), settings: all, _directory: directory };
@@ -182,7 +182,7 @@ impl Cluster {
     }
 
     fn client_builder(&self) -> client::Builder {
-        let nodes = || self.settings.values().map(|settings| &settings.config().node);
+        let nodes = || self.settings.values().map(|settings| &settings.node);
         if let Some(tls) = nodes().find_map(|node| node.tls.as_ref()) {
             return Client::builder().tls(tls.path());
         }
@@ -194,7 +194,7 @@ impl Cluster {
 
     /// The `host:port` of every node, running or not, ordered by id.
     pub fn servers(&self) -> Vec<String> {
-        self.settings.values().map(Settings::config).map(|config| config.node.listen.clone()).collect()
+        self.settings.values().map(|config| config.node.listen.clone()).collect()
     }
 
     /// Stops a node cleanly and keeps its data. Waits until the other nodes have noticed and, if a majority of the
@@ -228,12 +228,12 @@ impl Cluster {
     }
 
     fn listening(&self) -> BTreeMap<NodeId, String> {
-        self.running.keys().map(|id| (*id, self.settings[id].config().node.listen.clone())).collect()
+        self.running.keys().map(|id| (*id, self.settings[id].node.listen.clone())).collect()
     }
 
     async fn wait_until_settled(&self) -> Result<(), ClusterError> {
         let servers = self.listening();
-        let Some(config) = self.settings.values().map(Settings::config).next() else { return Ok(()) };
+        let Some(config) = self.settings.values().next() else { return Ok(()) };
         let voters = config.cluster.voters();
         let voting = voters.iter().filter(|node| servers.contains_key(node)).count();
         if servers.is_empty() {

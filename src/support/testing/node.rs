@@ -23,7 +23,7 @@ pub(super) struct Running {
 impl Running {
     /// Returns before the node is ready, which may depend on other nodes.
     pub(super) fn spawn(settings: Settings) -> Result<Running, ClusterError> {
-        let node = settings.config().node.id;
+        let node = settings.node.id;
         let (started_sender, started) = oneshot::channel();
         let (stop, stopped) = watch::channel(false);
         let (ended_sender, ended) = oneshot::channel();

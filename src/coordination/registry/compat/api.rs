@@ -120,12 +120,5 @@ pub async fn found(
 
 /// Returns one log message per difference. The registry takes precedence; the configuration only seeds the bootstrap.
 pub fn differences(view: &View, config: &ClusterConfig) -> Vec<String> {
-    let kept = view.membership().buckets;
-    let complete = |(name, bucket): (&String, &Bucket)| {
-        (
-            name.clone(),
-            bucket.decode_with(kept.configured().get(name).unwrap_or(kept.settings(name.as_bytes())).clone()),
-        )
-    };
-    differences_with(view, config, &config.buckets.iter().map(complete).collect())
+    differences_with(view, config, &config.buckets)
 }

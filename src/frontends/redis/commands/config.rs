@@ -38,8 +38,8 @@ const PARAMETERS: &[Parameter] = &[
     // Valkey's names for them.
     Parameter { name: "commandlog-execution-slower-than", get: get_slow_threshold, set: Some(set_slow_threshold) },
     Parameter { name: "commandlog-slow-execution-max-len", get: get_slow_entries, set: Some(set_slow_entries) },
-    Parameter::fixed("tcp-keepalive", |session| session.node().env.settings().redis_port.tcp_keepalive_s.to_string()),
-    Parameter::fixed("timeout", |session| session.node().env.settings().redis_port.idle_timeout_s.to_string()),
+    Parameter::fixed("tcp-keepalive", |session| session.node().config.node.resp.tcp_keepalive_s.to_string()),
+    Parameter::fixed("timeout", |session| session.node().config.node.resp.idle_timeout_s.to_string()),
 ];
 
 fn parameters() -> impl Iterator<Item = &'static Parameter> {

@@ -56,7 +56,7 @@ impl ScanOptions {
 
 pub fn scan(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let partitions = session.node().ring.load().ring.partitions();
-    let has_tags = session.node().env.settings().failover.redirects && session.database == 0;
+    let has_tags = session.node().config.node.resp.redirects && session.database == 0;
     let mut options = ScanOptions::parse(arguments, if has_tags { PARTITIONS_MAX } else { partitions })?;
     let client = session.client.clone();
     authorize_listing(&client, &options.pattern)?;

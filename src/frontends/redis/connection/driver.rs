@@ -418,7 +418,7 @@ impl Connection {
     async fn read(&mut self) {
         let socket = &self.background.socket;
         let is_new_pipeline = socket.input.buffer.is_empty() && !socket.has_filled_buffer;
-        match self.dispatcher.session.node().env.settings().redis_port.idle_timeout_s {
+        match self.dispatcher.session.node().config.node.resp.idle_timeout_s {
             0 => self.background.read().await,
             seconds => Box::pin(self.background.read_or_close(Duration::from_secs(seconds.into()))).await,
         }

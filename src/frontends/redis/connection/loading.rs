@@ -206,8 +206,7 @@ impl<'a> LoadingSession<'a> {
         if let Some(name) = name {
             self.state.name = name;
         }
-        let failover = &self.frontend.env.settings().failover;
-        Ok(Some(hello_reply(protocol, id, failover.is_cluster_mode())))
+        Ok(Some(hello_reply(protocol, id, self.frontend.config.resp.is_cluster_mode())))
     }
 
     /// Accepts only the passwords of the configuration. Any other may be that of a user who is not known yet.

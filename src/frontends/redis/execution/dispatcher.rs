@@ -89,7 +89,7 @@ impl Dispatcher {
             return;
         }
         let node = self.session.node();
-        if node.env.settings().failover.redirects && self.transaction.is_none() && !self.session.client.is_watching {
+        if node.config.node.resp.redirects && self.transaction.is_none() && !self.session.client.is_watching {
             self.redirects = node.redis.discovery.slots.get().filter(|map| map.allows_redirections(node));
         }
     }

@@ -130,7 +130,7 @@ impl Client {
 
     /// Those of the selected database.
     pub fn bucket_limits(&self) -> Limits {
-        self.node().env.settings().limits(self.is_transactional())
+        self.node().config.limits(self.is_transactional())
     }
 
     #[inline]

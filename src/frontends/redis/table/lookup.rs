@@ -35,8 +35,8 @@ pub fn capabilities(node: &NodeHandle) -> Capabilities {
     if node.redis.gate.allows(Feature::Version10) {
         commands.push(ACL_SELECTORS.into());
     }
-    let ordinary = node.env.settings().limits(false);
-    let transactional = node.env.settings().limits(true);
+    let ordinary = node.config.limits(false);
+    let transactional = node.config.limits(true);
     Capabilities { commands, databases: node.config.node.resp.databases, ordinary, transactional }
 }
 

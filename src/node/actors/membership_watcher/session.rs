@@ -245,7 +245,7 @@ impl Watcher {
             }
             if !self.compared && !parts.config.node.joins() {
                 let cluster = &parts.config.cluster;
-                let buckets = parts.env.settings().buckets_of(cluster);
+                let buckets = cluster.buckets.clone();
                 let differences = registry::differences_with(&view, cluster, &buckets);
                 differences.iter().for_each(|told| log::warn!("{told}"));
                 match registry::store_ordinary_choices(session, &view, buckets).await {

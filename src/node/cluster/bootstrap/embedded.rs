@@ -310,7 +310,7 @@ impl Bootstrap {
                     let stores = participants.iter().map(|(id, endpoint)| (endpoint.node(), id.store));
                     let stores: BTreeMap<NodeId, StoreId> = stores.chain([own]).collect();
                     let founding = founding(&config, cluster, &stores);
-                    let (buckets, mut draw) = (&env.settings().buckets_of(&config), || super::draw(&mut rng));
+                    let (buckets, mut draw) = (&config.buckets, || super::draw(&mut rng));
                     let founded = match &saved {
                         Some((ring, users)) => {
                             registry::refound(&*session, &founding, ring, users, env.wall_ms()).await

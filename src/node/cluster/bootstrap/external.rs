@@ -123,7 +123,7 @@ impl Bootstrap {
             let (own, store) = (self.config.node.id, self.start().store);
             let id = ClusterId(self.rng.random());
             let founding = founding(&self.config.cluster, id, &BTreeMap::from([(own, store)]));
-            let (buckets, now_ms) = (&self.env.settings().buckets_of(&self.config.cluster), self.env.wall_ms());
+            let (buckets, now_ms) = (&self.config.cluster.buckets, self.env.wall_ms());
             match registry::found_with(session, &founding, buckets, now_ms, &mut || draw(&mut self.rng)).await {
                 // `OtherCluster`: another node created it first.
                 Ok(_) | Err(registry::Error::OtherCluster { .. }) => {}
@@ -140,7 +140,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::sync::{Arc, Mutex};
 
-    use kv_config::{Config, Overrides};
+    use kv_config::{Loader, Overrides, StartMode};
     use kv_coordination::api::Answer;
     use kv_coordination::local::Local;
     use kv_core::id::StoreId;
@@ -171,7 +171,7 @@ mod tests {
     #[actix_rt::test]
     async fn a_session_that_ends_too_early_is_followed_by_another() {
         let home = MemoryDirectory::default().open(StoreId(1));
-        let config = Config::dev(Path::new("unused"), &Overrides::default()).unwrap();
+        let config = Loader::new(&Overrides::default()).load(StartMode::Dev(Path::new("unused"))).unwrap();
         let bootstrap = Bootstrap::new(config, Arc::new(Mutex::new(Box::new(home))), Env::real(1)).unwrap();
         let member = bootstrap.run(Some(Arc::new(Hasty::default()))).await.unwrap();
         assert_eq!(member.start.store, StoreId(1));

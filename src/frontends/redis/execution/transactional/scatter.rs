@@ -59,7 +59,7 @@ impl Parts {
     /// All parts must be for the shards of one `view`.
     fn add(&mut self, call: &Call, arguments: &[Bytes], client: &Client, view: &RingView) -> CommandResult<()> {
         let specs = view.buckets.shards(&client.bucket);
-        let limits = client.node().env.settings().limits(true);
+        let limits = client.node().config.limits(true);
         for words in arguments.chunks(call.command.key_positions[2] as usize) {
             // Bad input must not fail one part after another has written.
             limits.check_key(&client.key(words[0].clone()))?;
