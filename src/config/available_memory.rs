@@ -11,7 +11,6 @@ pub(super) fn bytes() -> Option<u64> {
 }
 
 /// The C library uses sysinfo(2), which also works where systemd's `ProcSubset=pid` hides `/proc/meminfo`.
-#[cfg(target_os = "linux")]
 fn physical_bytes() -> Option<u64> {
     // SAFETY: glibc and musl declare them like this, and they have no preconditions.
     unsafe extern "C" {
@@ -20,11 +19,6 @@ fn physical_bytes() -> Option<u64> {
     }
     let pages = u64::try_from(get_phys_pages()).ok().filter(|pages| *pages > 0)?;
     pages.checked_mul(u64::try_from(getpagesize()).ok()?)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn physical_bytes() -> Option<u64> {
-    None
 }
 
 fn lowest_limit(root: &Path) -> Option<u64> {
@@ -62,7 +56,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn the_kernel_reports_the_physical_memory() {
         assert!((64 << 20..1 << 50).contains(&physical_bytes().unwrap()));
     }

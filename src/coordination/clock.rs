@@ -7,14 +7,9 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-#[cfg(any(target_os = "linux", target_os = "android"))]
-const CLOCK: ClockId = ClockId::Boottime;
-#[cfg(not(any(target_os = "linux", target_os = "android")))]
-const CLOCK: ClockId = ClockId::Monotonic;
-
 /// Monotonic time since boot, including suspend. Not affected by simulated time.
 pub fn since_boot() -> Duration {
-    let time = clock_gettime(CLOCK);
+    let time = clock_gettime(ClockId::Boottime);
     // Time since boot is never negative.
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }

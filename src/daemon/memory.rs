@@ -4,10 +4,9 @@
 /// refuses a setting only uses more memory.
 pub fn configure() {
     // mimalloc spreads its pages thinly over its address space, and huge pages would make all of that resident.
-    #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     // By default glibc has eight arenas per core, and each keeps its own peak.
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    #[cfg(target_env = "gnu")]
     {
         const CORES_PER_ARENA: usize = 8;
         let arenas = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(CORES_PER_ARENA));

@@ -16,7 +16,6 @@ fn may_lower_priority() -> bool {
     // SAFETY: the process has one thread, and the child only makes system calls.
     let child = unsafe { libc::fork() };
     if child == 0 {
-        #[cfg(target_os = "linux")]
         let _ = rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable);
         let has_failed = rustix::process::nice(1).is_err();
         // SAFETY: it runs no destructor of the parent's state.

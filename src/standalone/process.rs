@@ -171,7 +171,6 @@ fn keep_extending(socket: &str, (status, changed): &SlowStep) {
 
 fn notify(socket: &str, message: &str) -> io::Result<usize> {
     let address = match socket.strip_prefix('@') {
-        #[cfg(target_os = "linux")]
         Some(name) => <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name)?,
         _ => SocketAddr::from_pathname(socket)?,
     };

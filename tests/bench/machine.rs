@@ -111,7 +111,6 @@ pub fn stolen_time() -> Option<Duration> {
 
 /// Runs `start` pinned to all cores but one, so that child processes inherit those cores, then pins this thread to the
 /// remaining core. The flag is false if there is only one core or pinning failed.
-#[cfg(target_os = "linux")]
 pub fn isolate_cores<T>(start: impl FnOnce() -> T) -> (T, bool) {
     use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
@@ -127,11 +126,6 @@ pub fn isolate_cores<T>(start: impl FnOnce() -> T) -> (T, bool) {
     (started, pin_to(&[own]) && is_isolated)
 }
 
-#[cfg(not(target_os = "linux"))]
-pub fn isolate_cores<T>(start: impl FnOnce() -> T) -> (T, bool) {
-    (start(), false)
-}
-
 /// How often the threads of a process have been woken after a wait.
 pub fn wake_ups(process: u32) -> Option<u64> {
     let threads = std::fs::read_dir(format!("/proc/{process}/task")).ok()?.flatten();
@@ -142,7 +136,6 @@ pub fn wake_ups(process: u32) -> Option<u64> {
 
 /// Tokio's timers are up to a millisecond late, so this uses a timer of the kernel where it can.
 pub async fn sleep_precisely_until(due: Instant) {
-    #[cfg(target_os = "linux")]
     match wait_for_timerfd(due).await {
         Ok(()) => return,
         Err(error) => log::error!("cannot set a precise timer, so a latency is too high: {error}"),
@@ -150,7 +143,6 @@ pub async fn sleep_precisely_until(due: Instant) {
     tokio::time::sleep_until(due.into()).await;
 }
 
-#[cfg(target_os = "linux")]
 async fn wait_for_timerfd(due: Instant) -> std::io::Result<()> {
     use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime};
 

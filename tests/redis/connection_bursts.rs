@@ -1,5 +1,4 @@
 //! Connections beyond the open file limit leave the node its own descriptors.
-#![cfg(target_os = "linux")]
 
 use kv_test_support::nodes::Nodes;
 use kv_test_support::wait::{SOON, until_ok, within};

@@ -1,5 +1,4 @@
 //! Commands that pass many large values hold only a few of them at a time.
-#![cfg(target_os = "linux")]
 
 use std::fs;
 use std::time::Duration;

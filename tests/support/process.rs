@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::ops::{Deref, DerefMut};
-#[cfg(target_os = "linux")]
 use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -17,7 +16,6 @@ use std::thread;
 pub use kv_testing::process::Setup;
 use kv_testing::process::{ProcessCluster, server_command};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
-#[cfg(target_os = "linux")]
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tempfile::TempDir;
 
@@ -147,14 +145,7 @@ impl Drop for Cluster {
 }
 
 /// Moves this thread into a network namespace, which applies to the sockets that it creates afterwards.
-#[cfg(target_os = "linux")]
 pub fn enter(namespace: &Path) -> io::Result<()> {
     let namespace = File::open(namespace)?;
     Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
-}
-
-/// Network namespaces exist only on Linux.
-#[cfg(not(target_os = "linux"))]
-pub fn enter(_: &Path) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
 }

@@ -99,11 +99,7 @@ pub(super) fn thread_cpu_time() -> Duration {
 
 /// This may be read at every step. Linux's coarse clock is several times cheaper, and a few milliseconds late at most.
 fn wall_time() -> Duration {
-    #[cfg(target_os = "linux")]
-    let clock = ClockId::MonotonicCoarse;
-    #[cfg(not(target_os = "linux"))]
-    let clock = ClockId::Monotonic;
-    Duration::try_from(clock_gettime(clock)).unwrap_or_default()
+    Duration::try_from(clock_gettime(ClockId::MonotonicCoarse)).unwrap_or_default()
 }
 
 /// Measures one run. Once a limit is exceeded, every later charge fails too.

@@ -113,10 +113,8 @@ fn run_in(folder: &Path, demo: &Demo, retention: &str) -> io::Result<()> {
 
 /// A command that runs this program as a node.
 pub fn node_command() -> io::Result<Command> {
-    #[cfg_attr(not(target_os = "linux"), allow(unused_mut))]
     let mut command = server_command(&std::env::current_exe()?);
     // The nodes of a parent that was killed would keep their ports.
-    #[cfg(target_os = "linux")]
     // SAFETY: the closure only makes a system call.
     unsafe {
         command.pre_exec(|| Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?));

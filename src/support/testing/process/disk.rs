@@ -66,7 +66,7 @@ impl ProcessCluster {
 
 /// Compiles a library for `LD_PRELOAD`. The error is [`ErrorKind::Unsupported`] without 64-bit Linux or `cc`.
 pub fn compile_preload(sources: &[PathBuf], library: &Path) -> io::Result<()> {
-    if !cfg!(all(target_os = "linux", target_pointer_width = "64")) {
+    if !cfg!(target_pointer_width = "64") {
         return Err(io::Error::new(ErrorKind::Unsupported, "the preload library is for 64-bit Linux"));
     }
     let flags = ["-std=c11", "-D_GNU_SOURCE", "-O2", "-Wall", "-fPIC", "-shared", "-fvisibility=hidden", "-pthread"];
