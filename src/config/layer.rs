@@ -46,8 +46,8 @@ pub(super) fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-/// Deserializes `file`, with later assignments replacing earlier values, and records in `source` where each key was set.
-/// Fails with the first error of each layer.
+/// Deserializes `file`, with later assignments replacing earlier values, and records in `source` where each key was
+/// set. Fails with the first error of each layer.
 pub(super) fn read<T: DeserializeOwned>(
     file: &str,
     assignments: &[Assignment],

@@ -8,12 +8,14 @@
 //! logged. A joining node therefore has no cluster file: it names seed nodes ([`NodeConfig::join`]), and its
 //! [`Settings::cluster`] is [`ClusterConfig::unknown`] until one of them answers.
 //!
-//! Each type's `Default` defines the defaults. `config/reference.toml` documents them, and a test compares the two.
+//! A key is a field of its section's struct, which serde reads. `values` has the ranges and the other syntaxes, and
+//! each type's `Default` defines the defaults. `config/reference.toml` documents them, and a test compares the two.
 //!
 //! Unknown keys, wrong types, values out of range and contradictory values all prevent startup, because a mistake found
-//! under load is an outage. Each error names its file, line and key ([`ConfigError`]). Reading a file stops at the first
-//! invalid key; contradictions are reported together. `kv-server check` runs only this validation. Whether an address
-//! resolves, a port is free or a directory is writable can change between starts, so the code that uses them reports it.
+//! under load is an outage. Each error names its file, line and key ([`ConfigError`]). Reading a file stops at the
+//! first invalid key; contradictions are reported together. `kv-server check` runs only this validation. Whether an
+//! address resolves, a port is free or a directory is writable can change between starts, so the code that uses them
+//! reports it.
 
 mod anti_entropy;
 mod available_memory;

@@ -40,8 +40,8 @@ pub enum StartMode<'a> {
     /// Without a file, through the override `join`. The listen address, which is also advertised, and the data
     /// directory are required.
     Join,
-    /// A single-node development cluster with this data directory, on ports 8000 (native), 8098 (HTTP) and 6380 (Redis).
-    /// If `listen` is overridden, HTTP and Redis are off unless they are overridden too.
+    /// A single-node development cluster with this data directory, on ports 8000 (native), 8098 (HTTP) and 6380
+    /// (Redis). If `listen` is overridden, HTTP and Redis are off unless they are overridden too.
     Dev(&'a Path),
 }
 

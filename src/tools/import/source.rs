@@ -73,7 +73,7 @@ impl Source {
     }
 }
 
-/// Transcodes `text` to UTF-8. Unlike the reader of `encoding_rs_io`, it fails on malformed input instead of changing it.
+/// Transcodes `text` to UTF-8. It fails on malformed input, which `encoding_rs_io` would silently replace.
 struct Transcoder<R> {
     text: R,
     /// `None` after the end of the input, because a finished decoder must not be reused.

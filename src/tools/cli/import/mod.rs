@@ -35,9 +35,10 @@ FILE contains the output of `kv-cli export`, or JSON objects such as:
   {\"bucket\": \"carts\", \"key\": \"bob\", \"value\": {\"pears\": 2}, \"ttl\": \"10m\"}
   {\"key\": \"jobs\", \"type\": \"list\", \"value\": [\"a\", \"b\"]}
 
-Objects can be one per line, span several lines or form an array. The file can be UTF-8 or UTF-16, and can be \
-gzip-compressed. A value that is not a string is stored as JSON text without whitespace. Use {\"base64\": \"...\"} or \
-{\"hex\": \"...\"} for binary data. The types are string, hash, set, zset, list, stream, ReJSON-RL and MBbloom--.
+Objects can be one per line, span several lines or form an array. The file can be UTF-8, or UTF-16 with a byte order \
+mark, and can be gzip-compressed. A value that is not a string is stored as JSON text without whitespace. Use \
+{\"base64\": \"...\"} or {\"hex\": \"...\"} for binary data. \
+The types are string, hash, set, zset, list, stream, ReJSON-RL and MBbloom--.
 
 Imported values replace existing ones. Siblings and expiry times are preserved, and expired values are skipped. If a \
 key appears twice, the last entry wins. Each entry is a separate write with its bucket's W. An import is idempotent, \
