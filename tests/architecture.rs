@@ -151,6 +151,7 @@ fn the_redis_layers_import_in_one_direction() {
 fn the_files_of_these_crates_have_no_import_cycle() {
     assert!(imports_of("src/frontends/redis")["crate::listener"].contains("crate::session"), "imports were not found");
     for directory in [
+        "src/standalone",
         "src/tools/admin",
         "src/tools/backup",
         "src/tools/cli",

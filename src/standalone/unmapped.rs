@@ -34,7 +34,7 @@ const PROTECTIVE: [(&str, &str, &str); 10] = [
 ];
 
 /// Succeeds if the directive may be ignored.
-pub fn check(name: &str, values: &[String]) -> super::Result<()> {
+pub fn check(name: &str, values: &[String]) -> super::error::Result<()> {
     let is_among = |names: &str| {
         names.split(' ').any(|known| known.strip_suffix('*').map_or(name == known, |prefix| name.starts_with(prefix)))
     };

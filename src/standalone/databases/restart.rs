@@ -22,7 +22,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::{Directory, EVENTS, LIMIT, Options, Result, await_lease, is_shared, set};
+use super::properties::{EVENTS, LIMIT, await_lease, is_shared, set};
+use crate::directory::Directory;
+use crate::error::Result;
+use crate::options::Options;
 
 /// The directory's file with the last directives that were also the cluster's limit.
 const AGREED: &str = "maxmemory-agreed";

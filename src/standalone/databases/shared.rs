@@ -6,9 +6,10 @@ use kv_node::NodeHandle;
 use kv_redis::memory::{databases_in_use, totals};
 use tokio::time::sleep;
 
-use super::{
-    CHANGING, Directory, EVENTS, LIMIT, Options, POLL, Result, apply_if_changed, await_lease, bucket_of, is_shared, set,
-};
+use super::properties::{CHANGING, EVENTS, LIMIT, POLL, apply_if_changed, await_lease, bucket_of, is_shared, set};
+use crate::directory::Directory;
+use crate::error::Result;
+use crate::options::Options;
 use crate::persistence::record::Record;
 
 /// Starts the directory's record of a directive, to tell it from that of release 0.1.6 with its separate limits.

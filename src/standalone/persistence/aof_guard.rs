@@ -16,6 +16,7 @@ fn linked_aof(files: &Files) -> PathBuf {
     files.guard_folder().join(files.single_aof.file_name().unwrap_or_default())
 }
 
+/// The store must have all data of the files that are there.
 pub fn place(files: &Files, directory: &Directory) -> Result<()> {
     files.move_aof_parts_aside()?;
     directory.write(GUARD_TARGET, GUARD_MANIFEST)?;

@@ -54,8 +54,8 @@ impl Files {
         Ok([paths, self.aof_parts()?].concat())
     }
 
-    /// For a job that copies only the AOF's directory, this folder has the AOF too. With such a copy, Redis fails instead
-    /// of starting empty, because it cannot create its first file under this name.
+    /// For a job that copies only the AOF's directory, this folder has the AOF too. With such a copy, Redis fails
+    /// instead of starting empty, because it cannot create its first file under this name.
     pub fn guard_folder(&self) -> PathBuf {
         let name = self.single_aof.file_name().unwrap_or_default();
         with_suffix(&self.aof_directory.join(name), ".1.base.rdb")
@@ -71,8 +71,6 @@ impl Files {
     fn is_part_of_guard(&self, path: &Path) -> bool {
         path == self.manifest && self.has_guard() || path == self.guard_folder() && path.is_dir()
     }
-
-    /// The store must have all data of the files that are there.
 
     /// The manifest is first. Other servers may have their files in the same directory.
     fn aof_parts(&self) -> Result<Vec<PathBuf>> {
