@@ -40,7 +40,7 @@ use crate::repair::reap::Reaper;
 use crate::repair::transfer::Mover;
 use crate::runtime::env::{Env, now};
 use crate::runtime::tasks;
-use crate::stats::Stats;
+use crate::stats::{Gauge, Stats};
 use crate::{NodeHandle, actors, admin, backup, clients};
 
 const DAMAGE_POLL: Duration = Duration::from_secs(1);
@@ -307,8 +307,8 @@ impl Node {
 async fn report_quarantine(stats: Arc<Stats>, home: Weak<Mutex<Box<dyn Home>>>) {
     let exists = move || home.upgrade().is_some_and(|home| lock(&home).has_set_aside());
     while tasks::spawn_blocking(exists.clone()).await.unwrap_or(false) {
-        stats.storage.set_quarantined(true);
+        stats.set(Gauge::StoreQuarantined, 1);
         tokio::time::sleep(DAMAGE_POLL).await;
     }
-    stats.storage.set_quarantined(false);
+    stats.set(Gauge::StoreQuarantined, 0);
 }

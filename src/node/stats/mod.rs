@@ -59,17 +59,13 @@ pub struct Stats {
     sizes: Vec<AtomicHistogram>,
     /// Read counts by outcome, followed by write counts.
     requests: Vec<AtomicU64>,
-    expired_keys: AtomicU64,
-    /// The messages that this node has sent on its own links, pings included.
-    peer_requests: AtomicU64,
-    peer_pings: AtomicU64,
     expiring_sibling_writes: AtomicU64,
     pub traffic: Traffic,
     pub(crate) delays: delays::DelayMeter,
     pub(crate) links: links::LinkMeter,
     pub(crate) zones: zones::ZoneGauges,
     pub workload: Workload,
-    pub storage: storage::StorageStats,
+    pub(crate) storage: storage::StorageSource,
     pub copying: copying::CopyMeter,
 }
 
@@ -85,9 +81,6 @@ impl Default for Stats {
             delays: Default::default(),
             links: Default::default(),
             copying: Default::default(),
-            peer_requests: AtomicU64::new(0),
-            peer_pings: AtomicU64::new(0),
-            expired_keys: AtomicU64::new(0),
             expiring_sibling_writes: AtomicU64::new(0),
             traffic: Traffic::default(),
             zones: Default::default(),
@@ -97,20 +90,6 @@ impl Default for Stats {
 }
 
 impl Stats {
-    pub(crate) fn count_peer_requests(&self, count: usize) {
-        self.peer_requests.fetch_add(count as u64, Ordering::Relaxed);
-    }
-
-    pub(crate) fn count_ping(&self) {
-        self.count_peer_requests(1);
-        self.peer_pings.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(crate) fn peer_counters(&self) -> [(String, u64); 2] {
-        [("peer_requests", &self.peer_requests), ("peer_pings", &self.peer_pings)]
-            .map(|(name, count)| (name.into(), count.load(Ordering::Relaxed)))
-    }
-
     /// Increments a counter.
     pub fn count(&self, counter: Counter) {
         self.add(counter, 1);
@@ -190,17 +169,7 @@ impl Stats {
     }
 
     pub(crate) fn count_expired_key(&self) {
-        self.expired_keys.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// For the leader of a transactional bucket.
-    pub fn count_expired_keys(&self, count: u64) {
-        self.expired_keys.fetch_add(count, Ordering::Relaxed);
-    }
-
-    /// How often this node has stripped expired values from a key, or deleted an expired key as a leader.
-    pub fn expired_keys(&self) -> u64 {
-        self.expired_keys.load(Ordering::Relaxed)
+        self.count(Counter::ExpiredKeys);
     }
 
     /// All counters, in declaration order.

@@ -144,6 +144,21 @@ named! {
         RequestsDenied => "requests_denied",
         /// Authorized administrative changes requested through this node.
         AdminChanges => "admin_changes",
+        /// Internal errors that failed a request or a document.
+        ContainedPanics => "contained_panics",
+        /// Keys whose expired values were dropped from this node, or that it expired as the leader of a
+        /// transactional bucket.
+        ExpiredKeys => "expired_keys",
+        /// Messages that this node has sent on its links to other nodes, pings included.
+        PeerRequests => "peer_requests",
+        /// Pings sent to other nodes.
+        PeerPings => "peer_pings",
+        /// Reads of a record or page from the storage engine.
+        CacheMisses => "cache_misses",
+        /// Cache misses that were seen to wait for the disk.
+        SlowDiskReads => "slow_disk_reads",
+        /// Batches of writes that waited for the rate limit.
+        ThrottledWrites => "throttled_writes",
     }
 }
 
@@ -164,6 +179,26 @@ named! {
         MerkleTreesBuilding => "merkle_trees_building",
         /// Partitions that need repair because this node may be missing writes.
         NeedsSync => "needs_sync",
+        /// The memory budget, storage.memory_bytes.
+        MemoryBudgetBytes => "memory_budget_bytes",
+        /// Resident memory of the process.
+        MemoryUsedBytes => "memory_used_bytes",
+        /// Memory of the writes that are not flushed to tables yet.
+        MemtableBytes => "memtable_bytes",
+        /// Memory of flushed writes that a long read still needs.
+        SnapshotMemoryBytes => "snapshot_memory_bytes",
+        /// Memory of the cached blocks of tables.
+        BlockCacheBytes => "block_cache_bytes",
+        /// Memory of the filters and indexes outside the block cache.
+        TableIndexBytes => "table_index_bytes",
+        /// Flushed tables that have not been compacted yet.
+        CompactionBacklogBytes => "compaction_backlog_bytes",
+        /// Above 0 writes are rate-limited, and at 100 they stop.
+        WriteThrottlePercent => "write_throttle_percent",
+        /// Whether a table is damaged, so that the store needs a rebuild.
+        StoreDamaged => "store_damaged",
+        /// Whether the data directory has a quarantined store.
+        StoreQuarantined => "store_quarantined",
     }
 }
 

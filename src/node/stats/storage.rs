@@ -1,69 +1,45 @@
-//! The metrics of the storage engine and the memory budget. The released [`Gauge`](super::Gauge) and
-//! [`Counter`](super::Counter) cannot gain variants.
+//! The metrics that the storage engine and the process keep themselves.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
 
-use kv_storage::{Engine, EngineUsage};
+use kv_core::containment;
+use kv_storage::Engine;
 
-/// One metric and its current value.
-pub struct StorageMetric {
-    pub name: &'static str,
-    pub help: &'static str,
-    pub is_counter: bool,
-    pub value: u64,
-}
+use super::{Counter, Gauge, Stats};
 
+/// The engine and the memory budget, once the store is open.
 #[derive(Debug, Default)]
-pub struct StorageStats {
-    /// The engine and the memory budget.
-    source: OnceLock<(Weak<dyn Engine>, u64)>,
-    has_quarantined: AtomicBool,
+pub(crate) struct StorageSource(OnceLock<(Weak<dyn Engine>, u64)>);
+
+impl StorageSource {
+    pub fn attach(&self, engine: &Arc<dyn Engine>, memory_budget_bytes: u64) {
+        self.0.get_or_init(|| (Arc::downgrade(engine), memory_budget_bytes));
+    }
 }
 
-impl StorageStats {
-    pub(crate) fn attach(&self, engine: &Arc<dyn Engine>, memory_bytes: u64) {
-        self.source.get_or_init(|| (Arc::downgrade(engine), memory_bytes));
-    }
-
-    pub(crate) fn set_quarantined(&self, has_quarantined: bool) {
-        self.has_quarantined.store(has_quarantined, Relaxed);
-    }
-
-    pub fn metrics(&self) -> Vec<StorageMetric> {
-        let usage = self.source.get().and_then(|(engine, _)| engine.upgrade()).map(|engine| engine.usage());
-        let budget = self.source.get().map_or(0, |(_, budget)| *budget);
-        let EngineUsage {
-            memtable_bytes,
-            snapshot_bytes,
-            block_cache_bytes,
-            index_bytes,
-            reads,
-            slow_reads,
-            backlog_bytes,
-            pressure_percent,
-            throttled_batches,
-            is_damaged,
-        } = usage.unwrap_or_default();
-        let has_quarantined = self.has_quarantined.load(Relaxed);
-        let gauge = |name, value, help| StorageMetric { name, help, is_counter: false, value };
-        let counter = |name, value, help| StorageMetric { name, help, is_counter: true, value };
-        vec![
-            gauge("memory_budget_bytes", budget, "The memory budget, storage.memory_bytes."),
-            gauge("memory_used_bytes", resident_bytes().unwrap_or(0), "Resident memory of the process."),
-            gauge("memtable_bytes", memtable_bytes, "Memory of the writes that are not flushed to tables yet."),
-            gauge("snapshot_memory_bytes", snapshot_bytes, "Memory of flushed writes that a long read still needs."),
-            gauge("block_cache_bytes", block_cache_bytes, "Memory of the cached blocks of tables."),
-            gauge("table_index_bytes", index_bytes, "Memory of the filters and indexes outside the block cache."),
-            gauge("compaction_backlog_bytes", backlog_bytes, "Flushed tables that have not been compacted yet."),
-            gauge("write_throttle_percent", pressure_percent, "Above 0 writes are rate-limited, and at 100 they stop."),
-            gauge("store_damaged", is_damaged.into(), "Whether a table is damaged, so that the store needs a rebuild."),
-            gauge("store_quarantined", has_quarantined.into(), "Whether the data directory has a quarantined store."),
-            counter("cache_misses", reads, "Reads of a record or page from the storage engine."),
-            counter("slow_disk_reads", slow_reads, "Cache misses that were seen to wait for the disk."),
-            counter("throttled_writes", throttled_batches, "Batches of writes that waited for the rate limit."),
-        ]
+impl Stats {
+    /// Brings those metrics up to date, before a report reads them.
+    pub(crate) fn refresh(&self) {
+        let source = self.storage.0.get();
+        let usage = source.and_then(|(engine, _)| engine.upgrade()).map(|engine| engine.usage()).unwrap_or_default();
+        self.set(Gauge::MemoryBudgetBytes, source.map_or(0, |(_, budget)| *budget));
+        self.set(Gauge::MemoryUsedBytes, resident_bytes().unwrap_or(0));
+        self.set(Gauge::MemtableBytes, usage.memtable_bytes);
+        self.set(Gauge::SnapshotMemoryBytes, usage.snapshot_bytes);
+        self.set(Gauge::BlockCacheBytes, usage.block_cache_bytes);
+        self.set(Gauge::TableIndexBytes, usage.index_bytes);
+        self.set(Gauge::CompactionBacklogBytes, usage.backlog_bytes);
+        self.set(Gauge::WriteThrottlePercent, usage.pressure_percent);
+        self.set(Gauge::StoreDamaged, usage.is_damaged.into());
+        for (counter, total) in [
+            (Counter::CacheMisses, usage.reads),
+            (Counter::SlowDiskReads, usage.slow_reads),
+            (Counter::ThrottledWrites, usage.throttled_batches),
+            (Counter::ContainedPanics, containment::panics()),
+        ] {
+            self.counters[counter as usize].store(total, Relaxed);
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use kv_core::bucket::SizeLimit;
 use kv_core::shard::Shard;
 use kv_core::sync::lock;
 use kv_node::runtime::env::now;
+use kv_node::stats::Counter;
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, watch};
 use tokio::time::sleep;
 
@@ -221,7 +222,7 @@ impl RequestLoop<'_> {
             self.leader.replica.storage.report_read_error(&error);
         }
         if executor.expired_keys > 0 {
-            self.host.node().stats.count_expired_keys(std::mem::take(&mut executor.expired_keys));
+            self.host.node().stats.add(Counter::ExpiredKeys, std::mem::take(&mut executor.expired_keys));
         }
         if let Some(limit) = limit {
             *lock(&self.leader.next_rank_ms) = executor.next_rank_ms();

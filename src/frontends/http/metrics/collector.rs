@@ -2,10 +2,8 @@
 
 use std::fmt;
 
-use kv_core::containment;
 use kv_core::request::Kind;
 use kv_diagnostics::Severity;
-use kv_node::stats::storage::StorageMetric;
 use kv_node::stats::{Counter, Distribution, Gauge, Latency, Outcome, Size};
 use kv_wire::group::GroupReport;
 use kv_wire::report::{HintReport, ZoneLink};
@@ -76,18 +74,6 @@ impl Snapshot {
                 let labels = [("operation", operation), ("outcome", outcome.name())];
                 let count = self.stats.requests(kind, *outcome);
                 family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn storage(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        for StorageMetric { name, help, is_counter, value } in self.stats.storage.metrics() {
-            let (name, kind) = (format!("kv_{name}"), if is_counter { MetricType::Counter } else { MetricType::Gauge });
-            let mut metric = encoder.encode_descriptor(&name, help, None, kind)?;
-            match is_counter {
-                true => metric.encode_counter::<NoLabelSet, _, u64>(&value, None)?,
-                false => encode_gauge(metric, value as f64)?,
             }
         }
         Ok(())
@@ -266,13 +252,6 @@ impl Collector for Snapshot {
             ("kv_keyspace_hits", "Reads coordinated by this node that found a value.", hits),
             ("kv_keyspace_misses", "Reads coordinated by this node that found no value.", misses),
             (
-                "kv_expired_keys",
-                "Keys whose expired values were dropped from this node, or that it expired as the leader of a \
-                 transactional bucket.",
-                self.stats.expired_keys(),
-            ),
-            ("kv_contained_panics", "Internal errors that failed a request or a document.", containment::panics()),
-            (
                 "kv_failed_requests",
                 "Requests of this node's clients that failed because of a fault or overload.",
                 self.stats.traffic.report().errors,
@@ -298,7 +277,6 @@ impl Collector for Snapshot {
                 encode_gauge(encoder.encode_descriptor(gauge.name, gauge.help, None, MetricType::Gauge)?, value)?;
             }
         }
-        self.storage(&mut encoder)?;
         self.problems(&mut encoder)?;
         self.by_node(&mut encoder)?;
         super::impairment::encode(&self.impairment, &mut encoder)?;

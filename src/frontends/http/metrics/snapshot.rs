@@ -72,6 +72,7 @@ impl Snapshot {
             _ => vec![],
         };
         Ok(Snapshot {
+            // Gathering the facts has refreshed them.
             stats: node.stats.clone(),
             clocks: node.env.clocks().ahead_ms(node.config.node.id),
             in_flight: node.admission.taken(),

@@ -89,7 +89,7 @@ fn totals(client: &Client) -> [(&'static str, u64); 9] {
         ("total_net_input_bytes", traffic.received_bytes.load(Relaxed)),
         ("total_net_output_bytes", traffic.sent_bytes.load(Relaxed)),
         ("rejected_connections", stats.workload.connections.refused(Api::Redis)),
-        ("expired_keys", stats.expired_keys()),
+        ("expired_keys", stats.counted(Counter::ExpiredKeys)),
         ("evicted_keys", client.evicted_keys()),
         ("keyspace_hits", hits),
         ("keyspace_misses", misses),

@@ -22,6 +22,7 @@ use super::messages::LinkEvent;
 use super::mtu_probe::{self, PINGS_PER_PROBE};
 use crate::peers::outbox::Outbox;
 use crate::runtime::env::{Moment, now};
+use crate::stats::Counter;
 
 /// Checks per ping interval while a reply is overdue.
 const OVERDUE_CHECKS: u32 = 5;
@@ -107,7 +108,8 @@ impl Dialer {
             let sent_ms = self.beat();
             // If the outbox is full, the replies to its messages serve as heartbeats.
             let _ = outbox.push(ToReplica::Ping(sent_ms));
-            self.parts.stats.count_ping();
+            self.parts.stats.count(Counter::PeerRequests);
+            self.parts.stats.count(Counter::PeerPings);
             pings += u32::from(!silence.is_overdue);
             if pings == PINGS_PER_PROBE {
                 pings = 0;

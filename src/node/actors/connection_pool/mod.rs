@@ -208,7 +208,7 @@ impl ConnectionPool {
         let refused = match link {
             None => refuse(messages, ReplicaError::Unreachable),
             Some((outbox, Peer { last_seen, .. })) => {
-                self.parts.stats.count_peer_requests(messages.len());
+                self.parts.stats.add(Counter::PeerRequests, messages.len() as u64);
                 if messages.iter().any(|message| message.id() != 0) {
                     last_seen.on_request();
                 }

@@ -11,15 +11,14 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use kv_config::Config;
-use kv_core::containment;
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::ring::Member;
 use kv_storage::{self as storage, Engine};
 use kv_wire::message::{Examined, ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::report::{
-    AntiEntropyReport, HintsReport, Inspect, Inspection, LocateReport, NO_PASSWORD_GAUGE, PANICS_COUNTER, PeerReport,
-    RingReport, Role, StatsReport, StatusReport, TransfersReport,
+    AntiEntropyReport, HintsReport, Inspect, Inspection, LocateReport, NO_PASSWORD_GAUGE, PeerReport, RingReport, Role,
+    StatsReport, StatusReport, TransfersReport,
 };
 use tokio::sync::oneshot;
 
@@ -276,16 +275,14 @@ impl InspectorParts {
 
     fn stats(&self, disk_bytes: u64) -> StatsReport {
         let backlogs = self.hints.backlogs();
+        self.stats.refresh();
         let mut counters = self.stats.counters();
-        counters.extend(self.stats.peer_counters());
-        counters.push((PANICS_COUNTER.into(), containment::panics()));
         counters.push(("calls_in_flight".into(), self.admission.taken() as u64));
         counters.push(("calls_bytes".into(), self.admission.bytes()));
         counters.push(("hints".into(), backlogs.targets().map(|(_, waiting)| waiting.keys).sum()));
         counters.push(("hint_bytes".into(), backlogs.bytes()));
         counters.extend(self.stats.gauges());
         counters.push(("disk_bytes".into(), disk_bytes));
-        counters.extend(self.stats.storage.metrics().into_iter().map(|metric| (metric.name.into(), metric.value)));
         let has_no_password = self.guard.is_default_open(&self.guard.current_users());
         counters.push((NO_PASSWORD_GAUGE.into(), has_no_password.into()));
         let left_s = self.config.node.tls.as_ref().and_then(|tls| tls.left_s());
