@@ -78,7 +78,7 @@ impl Snapshot {
             in_flight: node.admission.taken(),
             connections_max: node.config.node.limits.connections_max,
             certificate_left_s: node.config.node.tls.as_ref().and_then(|tls| tls.left_s()),
-            are_certificates_valid: backend.certificate_problems().is_empty(),
+            are_certificates_valid: facts.certificates.get(&status.node).is_none_or(|left_s| *left_s >= 0),
             without_majority: view.ring.partitions_without_majority(is_up),
             backup_age_s: backup.map(|backup| backup.age_s),
             backup_places,
