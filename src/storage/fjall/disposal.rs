@@ -89,7 +89,6 @@ impl Disposal {
     fn evict(&mut self, bytes: u64) {
         if let Some(held) = self.held.iter_mut().chain(&mut self.deleted).rfind(|held| held.cached_bytes > Some(0)) {
             let rest = held.cached_bytes.unwrap_or(0).saturating_sub(bytes);
-            #[cfg(target_os = "linux")]
             let _ = rustix::fs::fadvise(&held.file, rest, None, rustix::fs::Advice::DontNeed);
             held.cached_bytes = Some(rest);
         }

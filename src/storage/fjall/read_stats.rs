@@ -58,9 +58,5 @@ impl ReadStats {
 /// How much this thread has read from disks.
 fn blocks_read() -> Option<c_long> {
     use nix::sys::resource::{UsageWho, getrusage};
-    #[cfg(target_os = "linux")]
-    const WHO: UsageWho = UsageWho::RUSAGE_THREAD;
-    #[cfg(not(target_os = "linux"))]
-    const WHO: UsageWho = UsageWho::RUSAGE_SELF;
-    getrusage(WHO).ok().map(|usage| usage.block_reads())
+    getrusage(UsageWho::RUSAGE_THREAD).ok().map(|usage| usage.block_reads())
 }

@@ -291,7 +291,6 @@ impl TableReader {
             return Ok(file);
         }
         let file = Arc::new(File::open(&*self.path)?);
-        #[cfg(target_os = "linux")]
         if !mode.may_wait() {
             let _ = rustix::fs::fadvise(&*file, 0, None, rustix::fs::Advice::Random);
         }
@@ -345,17 +344,11 @@ fn search(index: &IndexBlock, key: &[u8], seqno: SeqNo) -> Option<BlockHandle> {
 
 /// `None` if a part of the block is not cached, in which case the kernel starts reading it, or if the file system
 /// cannot tell.
-#[cfg(target_os = "linux")]
 fn read_from_page_cache(file: &File, handle: BlockHandle) -> Option<Vec<u8>> {
     use rustix::io::{ReadWriteFlags, preadv2};
     let mut bytes = vec![0; handle.size() as usize];
     let length = preadv2(file, &mut [io::IoSliceMut::new(&mut bytes)], *handle.offset(), ReadWriteFlags::NOWAIT);
     (length == Ok(bytes.len())).then_some(bytes)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn read_from_page_cache(_: &File, _: BlockHandle) -> Option<Vec<u8>> {
-    None
 }
 
 #[cfg(test)]
@@ -417,7 +410,6 @@ mod tests {
         }
     }
 
-    #[cfg(target_os = "linux")]
     #[test]
     fn a_key_that_is_only_on_the_disk_needs_a_blocking_read() {
         let dir = tempfile::tempdir().unwrap();
@@ -448,7 +440,6 @@ mod tests {
         assert_eq!(engine.try_get(Space::Objects, &[key]), Some(value));
     }
 
-    #[cfg(target_os = "linux")]
     #[test]
     fn a_nonblocking_read_starts_no_readahead_and_leaves_no_descriptor() {
         use lsm_tree::table::BlockOffset;

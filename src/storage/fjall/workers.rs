@@ -25,12 +25,10 @@ pub fn keep_worker_priority() {
     KEEPS_PRIORITY.store(true, Relaxed);
 }
 
-/// Runs `open` so that the threads it starts have a lower priority. On Linux a thread inherits its creator's niceness.
-/// Elsewhere niceness is per process, and is left unchanged.
+/// Runs `open` so that the threads it starts have a lower priority. A thread inherits its creator's niceness.
 pub fn with_low_priority<T: Send>(open: impl FnOnce() -> T + Send) -> T {
     let nicely = || {
-        if cfg!(target_os = "linux")
-            && !KEEPS_PRIORITY.load(Relaxed)
+        if !KEEPS_PRIORITY.load(Relaxed)
             && let Err(error) = rustix::process::nice(NICENESS)
         {
             log::warn!(
@@ -42,7 +40,7 @@ pub fn with_low_priority<T: Send>(open: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| scope.spawn(nicely).join()).unwrap_or_else(|panicked| panic::resume_unwind(panicked))
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

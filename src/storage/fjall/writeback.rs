@@ -6,7 +6,6 @@
 
 use std::fs::File;
 use std::io;
-#[cfg(target_os = "linux")]
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 
@@ -72,15 +71,9 @@ impl Growing {
 
 /// Starts the writeback of a range without waiting. On Linux, `POSIX_FADV_DONTNEED` does that and keeps the pages
 /// cached, because they are still dirty.
-#[cfg(target_os = "linux")]
 fn begin_to_write(table: &File, from: u64, to: u64) -> io::Result<()> {
     use rustix::fs::{Advice, fadvise};
     Ok(fadvise(table, from, NonZeroU64::new(to - from), Advice::DontNeed)?)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn begin_to_write(table: &File, _: u64, _: u64) -> io::Result<()> {
-    table.sync_data()
 }
 
 #[cfg(test)]

@@ -32,7 +32,6 @@ impl Zeroing {
     pub fn open(path: &Path) -> Option<Zeroing> {
         let file = File::options().read(true).write(true).open(path).ok()?;
         let (start, length) = (seek(&file, SeekFrom::Hole(0)).ok()?, file.metadata().ok()?.len());
-        #[cfg(target_os = "linux")]
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random).ok()?;
         let is_sparse = start < length && seek(&file, SeekFrom::Data(start)) == Err(rustix::io::Errno::NXIO);
         is_sparse.then_some(Zeroing { file, start, syncs: 0, zeroed_until: 0 })
