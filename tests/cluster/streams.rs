@@ -97,7 +97,7 @@ async fn streams_and_field_ttls_survive_every_copy() {
     for (source, target) in [(&ordinary, &transactional), (&transactional, &third)] {
         let file = |name: &str| source.cluster.path(name).display().to_string();
         check_reads(source).await;
-        assert_eq!(cli_json(source, "backup backup")["manifest"]["format"], 3);
+        assert_eq!(cli_json(source, "backup backup")["manifest"]["format"], 6);
         target.prints(&["restore", &file("backup"), "--data-only"]);
         assert_eq!(observe(target).await, expected);
 

@@ -9,6 +9,7 @@ use kv_core::version::{Actor, Dot, Object, Payload, Sibling, next_edit};
 use kv_test_support::nodes::{Nodes, TIMING};
 use kv_test_support::process::Setup;
 use kv_test_support::programs::Release;
+use kv_test_support::wait::until_true;
 
 const ENABLED: &str = "enabled the features of protocol version 10";
 const UPGRADED: &str = "upgraded the data directory to format 6";
@@ -150,15 +151,17 @@ async fn the_previous_release_refuses_a_directory_once_every_member_is_upgraded(
     let mut nodes = Nodes::start_mixed(&[2, 3], &released).await;
     nodes.connect(1).await.expect("KV.QUORUM W 3; SET key value", "OK").await;
     let identity = nodes.cluster.data(1).join("store.toml");
-    assert!(!fs::read_to_string(&identity).unwrap().contains("format = 6"));
+    assert!(fs::read_to_string(&identity).unwrap().contains("format = 5"));
 
     for id in 2..=3 {
         nodes.cluster.stop(id).await;
     }
     nodes.run_all().await;
-    for id in 1..=3 {
+    for id in 2..=3 {
         nodes.cluster.until_logged(id, UPGRADED).await;
     }
+    let is_raised = async || fs::read_to_string(&identity).unwrap().contains("format = 6");
+    until_true("the new directory has the newest format", is_raised).await;
     nodes.cluster.stop(1).await;
     let before = fs::read(&identity).unwrap();
     nodes.cluster.run_program(1, &released);
@@ -174,4 +177,5 @@ async fn a_new_single_node_has_the_newest_format_before_it_acknowledges_a_write(
     let nodes = Nodes::start_single_transactional().await;
     nodes.connect(1).await.expect("SET key value", "OK").await;
     assert!(fs::read_to_string(nodes.cluster.data(1).join("store.toml")).unwrap().contains("format = 6"));
+    assert!(!nodes.cluster.log(1).contains(UPGRADED));
 }
