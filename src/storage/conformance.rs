@@ -265,7 +265,7 @@ enum Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let space = || prop::sample::select(&Space::ALL[..]);
+    let space = || prop::sample::select(&[Space::Objects, Space::Hints, Space::Meta][..]);
     let byte = || prop_oneof![Just(0u8), Just(b'a'), Just(b'b'), Just(255)];
     let key = move || prop::collection::vec(byte(), 1..4);
     let part = move || prop::collection::vec(byte(), 0..4);

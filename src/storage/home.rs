@@ -208,7 +208,7 @@ fn holdings(identity: &Identity, engine: Result<&dyn Engine, &StorageError>) -> 
         Ok(keys) => format!("{keys} keys"),
         Err(error) => format!("unreadable data ({error})"),
     };
-    let groups = engine.ok().and_then(|engine| engine.scan(Space::Meta, crate::fjall::layout::GROUPS, None, 1).ok());
+    let groups = engine.ok().and_then(|engine| engine.scan(Space::Queues, crate::space::GROUPS, None, 1).ok());
     if groups.is_some_and(|records| !records.is_empty()) {
         return format!("store {} {whose}, with transactional buckets, and {keys} outside them", identity.store);
     }

@@ -36,29 +36,16 @@ pub mod home;
 mod identity;
 pub mod memory;
 mod progress;
+mod space;
 
 pub use error::StorageError;
 pub use identity::FORMAT_MAX;
+pub use space::Space;
 
 /// The maximum key length. Keys must not be empty.
 pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
 
 pub const VALUE_BYTES_MAX: usize = u32::MAX as usize;
-
-/// A named, ordered map of byte strings in an engine.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Space {
-    /// Records, keyed by [`kv_core::key::Key::stored`].
-    Objects,
-    /// Hints, keyed by target store and key.
-    Hints,
-    /// The store's own metadata.
-    Meta,
-}
-
-impl Space {
-    pub const ALL: [Space; 3] = [Space::Objects, Space::Hints, Space::Meta];
-}
 
 /// Changes that are applied atomically.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -82,9 +69,11 @@ impl Batch {
     }
 
     fn check(&self) -> Result<(), StorageError> {
-        self.changes
-            .iter()
-            .try_for_each(|(_, key, value)| Batch::check_sizes(key, value.as_ref().map_or(0, Bytes::len)))
+        for (space, key, value) in &self.changes {
+            debug_assert!(space.may_have(key), "{} does not belong in {space:?}", key.escape_ascii());
+            Batch::check_sizes(key, value.as_ref().map_or(0, Bytes::len))?;
+        }
+        Ok(())
     }
 
     fn check_sizes(key: &[u8], value_bytes: usize) -> Result<(), StorageError> {
@@ -256,7 +245,7 @@ pub trait Engine: Ranges + 'static {
     /// later writes add nothing to what it keeps.
     fn snapshot(&self) -> Result<Box<dyn Ranges>, StorageError>;
 
-    /// A snapshot that may lack the reap queue and the Raft logs, and so keeps less.
+    /// A snapshot that may lack [`Space::Queues`], and so keeps less.
     fn snapshot_without_queues(&self) -> Result<Box<dyn Ranges>, StorageError> {
         self.snapshot()
     }

@@ -188,6 +188,7 @@ impl MemoryEngine {
 
 impl Engine for MemoryEngine {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        debug_assert!(space.may_have(key), "{} does not belong in {space:?}", key.escape_ascii());
         Ok(self.state()?.live[space as usize].get(key).cloned())
     }
 
@@ -256,6 +257,7 @@ impl Ranges for Snapshot {
 }
 
 fn scan(spaces: &Spaces, space: Space, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Vec<(Bytes, Bytes)> {
+    debug_assert!(space.may_have(prefix), "{} does not belong in {space:?}", prefix.escape_ascii());
     let Some((start, end)) = key_range(prefix, after) else { return Vec::new() };
     let range = (start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice));
     let entries = spaces[space as usize].range::<[u8], _>(range);

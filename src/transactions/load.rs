@@ -54,7 +54,7 @@ impl Load {
 
     /// Blocks. The engine has less to compact if all databases are stored before the first is installed.
     pub fn store(&self, entries: SortedEntries) -> Result<(), StorageError> {
-        self.replica.storage.engine().ingest(Space::Meta, &self.prefix, entries)
+        self.replica.storage.engine().ingest(Space::Records, &self.prefix, entries)
     }
 
     pub async fn install(self, mut loaded: Loaded) -> Result<(), String> {

@@ -6,7 +6,7 @@
 
 mod replay;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_core::collection::PageResult;
@@ -22,15 +22,23 @@ use kv_wire::index::IndexDefinition;
 
 use self::replay::{State, StoredReplica};
 use crate::backup::{LostKeys, ObjectReader};
-use crate::raft::storage::PREFIX;
+use crate::raft::storage::{PREFIX, SPACES};
 use crate::state::describe_damage;
 
-/// The numbers that follow `prefix` in readable keys of [`Space::Meta`], in order.
+/// The numbers that follow `prefix` in the readable keys of groups, in order.
 pub(crate) fn numbers_after(ranges: &dyn Ranges, prefix: &[u8]) -> Result<Vec<u64>, StorageError> {
+    let mut numbers = BTreeSet::new();
+    for space in SPACES.into_iter().filter(|space| space.may_have(prefix)) {
+        numbers.extend(numbers_in(ranges, space, prefix)?);
+    }
+    Ok(numbers.into_iter().collect())
+}
+
+fn numbers_in(ranges: &dyn Ranges, space: Space, prefix: &[u8]) -> Result<Vec<u64>, StorageError> {
     let mut numbers = vec![];
     let mut after = None;
     loop {
-        let page = readable::scan(ranges, Space::Meta, prefix, after.as_deref(), 1)?;
+        let page = readable::scan(ranges, space, prefix, after.as_deref(), 1)?;
         let number = page.entries.first().and_then(|(key, _)| key[prefix.len()..].first_chunk().copied());
         let number = number.map(u64::from_be_bytes);
         numbers.extend(number);

@@ -77,12 +77,13 @@ async fn a_wiped_replica_catches_up_under_load_in_bounded_memory() {
 fn damage(nodes: &Nodes, id: u32, kind: u8) {
     let engine = FjallEngine::open(&nodes.cluster.data(id).join("engine"), &Settings::default()).unwrap();
     let mut batch = Batch::default();
-    for (key, value) in engine.scan(Space::Meta, b"groups/", None, usize::MAX).unwrap() {
+    let space = if kind == b'd' { Space::Records } else { Space::Queues };
+    for (key, value) in engine.scan(space, b"groups/", None, usize::MAX).unwrap() {
         if key[KIND_AT] == kind {
             let mut value = value.to_vec();
             let middle = value.len() / 2;
             value[middle] ^= 1;
-            batch.put(Space::Meta, key, value);
+            batch.put(space, key, value);
         }
     }
     assert!(!batch.changes.is_empty());

@@ -16,7 +16,7 @@ const KIND_AT: usize = 18;
 
 /// At every other start, the log is missing, lacks its end or one entry, or has a torn entry.
 pub fn damage(store: StoreId, start: u64, engine: &dyn Engine) {
-    let mut entries = engine.scan(Space::Meta, b"changes/", None, usize::MAX).expect("an open engine");
+    let mut entries = engine.scan(Space::Queues, b"changes/", None, usize::MAX).expect("an open engine");
     entries.retain(|(key, _)| matches!(key[KIND_AT], b'h' | b's'));
     if entries.is_empty() {
         return;
@@ -29,12 +29,12 @@ pub fn damage(store: StoreId, start: u64, engine: &dyn Engine) {
         2 => &entries[at..=at],
         3 => {
             let (key, value) = &entries[at];
-            batch.put(Space::Meta, key.clone(), value.slice(..rng.random_range(0..=value.len())));
+            batch.put(Space::Queues, key.clone(), value.slice(..rng.random_range(0..=value.len())));
             &[]
         }
         _ => return,
     };
-    removed.iter().for_each(|(key, _)| batch.remove(Space::Meta, key.clone()));
+    removed.iter().for_each(|(key, _)| batch.remove(Space::Queues, key.clone()));
     // A full disk leaves the log intact.
     let _ = engine.apply(batch);
 }

@@ -18,40 +18,6 @@ const BLOCK_KEYS_MAX: usize = 4;
 
 type Entries = Vec<(Bytes, Bytes)>;
 
-/// A keyspace of the real engine. No block spans two.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Keyspace {
-    Objects,
-    Hints,
-    Meta,
-    Pages,
-    Records,
-    Queues,
-}
-
-impl Keyspace {
-    pub fn of(space: Space, key: &[u8]) -> Keyspace {
-        match (space, key.strip_prefix(b"groups/")) {
-            (Space::Objects, _) => Keyspace::Objects,
-            (Space::Hints, _) => Keyspace::Hints,
-            // The kind of a key follows the group's ID and the replica's incarnation.
-            (_, Some(rest)) if rest.get(16) == Some(&b'd') => Keyspace::Records,
-            (_, Some(_)) => Keyspace::Queues,
-            _ if key.starts_with(b"changes/") || key.starts_with(b"reap/") => Keyspace::Queues,
-            _ if key.starts_with(b"pages/") => Keyspace::Pages,
-            _ => Keyspace::Meta,
-        }
-    }
-
-    fn space(self) -> Space {
-        match self {
-            Keyspace::Objects => Space::Objects,
-            Keyspace::Hints => Space::Hints,
-            _ => Space::Meta,
-        }
-    }
-}
-
 /// As in an LSM tree, a key that is written again can be read, but no ordinary scan passes the block.
 #[derive(Clone)]
 struct BadBlock {
@@ -98,12 +64,11 @@ impl Damage {
     }
 
     /// Makes a few adjacent keys unreadable, and returns them.
-    pub fn add_bad_block(&mut self, disk: &MemoryDisk, keyspace: Keyspace, rng: &mut StdRng) -> Option<Vec<Bytes>> {
-        let space = keyspace.space();
+    pub fn add_bad_block(&mut self, disk: &MemoryDisk, space: Space, rng: &mut StdRng) -> Option<Vec<Bytes>> {
         let entries = disk.snapshot().scan(space, &[], None, usize::MAX).expect("a snapshot is readable");
         let unsynced = self.undo.iter().rev().take(disk.unsynced_batches());
         let unsynced = BTreeSet::from_iter(unsynced.flat_map(|batch| &batch.changes).map(|(_, key, _)| key));
-        let is_in_table = |key: &Bytes| Keyspace::of(space, key) == keyspace && !unsynced.contains(key);
+        let is_in_table = |key: &Bytes| !unsynced.contains(key);
         let start = *Vec::from_iter((0..entries.len()).filter(|at| is_in_table(&entries[*at].0))).choose(rng)?;
         let keys = entries.into_iter().skip(start).map(|(key, _)| key).take_while(is_in_table);
         let keys = Vec::from_iter(keys.take(rng.random_range(1..=BLOCK_KEYS_MAX)));

@@ -10,7 +10,7 @@ use crate::id::Partition;
 use crate::key::Key;
 use crate::version::{Clock, Record, Summary};
 
-/// The prefix of all queue keys in the store's metadata space.
+/// The prefix of all queue keys in the store.
 const PREFIX: &[u8] = b"reap/";
 /// The length of the partition number at the start of a stored key.
 const PARTITION_BYTES: usize = 2;

@@ -56,7 +56,7 @@ impl Chain {
     }
 }
 
-/// An entry of [`Space::Meta`] that records the rejection of a batch. The writer adds it to the next batch that it
+/// An entry of [`Space::Queues`] that records the rejection of a batch. The writer adds it to the next batch that it
 /// applies, which may be before the replica has learned of the rejection.
 pub struct RejectionMarker {
     pub key: Bytes,
@@ -355,7 +355,7 @@ impl Writer {
             }
         }
         let mut markers = self.markers.borrow_mut();
-        markers.iter().for_each(|(key, value)| all.put(Space::Meta, key.clone(), value.to_be_bytes().to_vec()));
+        markers.iter().for_each(|(key, value)| all.put(Space::Queues, key.clone(), value.to_be_bytes().to_vec()));
         self.engine.apply(all).map(|()| markers.clear())
     }
 

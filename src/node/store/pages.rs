@@ -16,7 +16,7 @@ use kv_storage::{Engine, Ranges, Space, StorageError};
 
 use crate::store::disk::Ticket;
 
-/// In [`Space::Meta`]. The length-prefixed bucket, the length-prefixed name and the slot follow.
+/// In [`Space::Pages`]. The length-prefixed bucket, the length-prefixed name and the slot follow.
 const PREFIX: &[u8] = b"pages/";
 /// Pages per engine scan.
 const SCAN_STEP: usize = 64;
@@ -81,12 +81,15 @@ pub fn page_error(error: StorageError) -> PageError {
     }
 }
 
-/// Reads a key of [`Space::Meta`]. A wait for the disk exceeds any allowance, which moves the caller's computation from
-/// its event loop to another thread.
-pub fn get_within_allowance(engine: &dyn Engine, key: &[u8]) -> PageResult<Result<Option<Bytes>, StorageError>> {
-    match allowance::is_limited().then(|| engine.try_get(Space::Meta, key)).flatten() {
+/// Reads a key. A wait for the disk exceeds any allowance, which moves the caller's computation from its event loop to another thread.
+pub fn get_within_allowance(
+    engine: &dyn Engine,
+    space: Space,
+    key: &[u8],
+) -> PageResult<Result<Option<Bytes>, StorageError>> {
+    match allowance::is_limited().then(|| engine.try_get(space, key)).flatten() {
         Some(value) => Ok(Ok(value)),
-        None => allowance::spend(usize::MAX).map(|()| engine.get(Space::Meta, key)),
+        None => allowance::spend(usize::MAX).map(|()| engine.get(space, key)),
     }
 }
 
@@ -129,7 +132,7 @@ impl PageStore {
         let mut slots = Vec::from_iter(staged.iter().flat_map(|(_, pages)| pages.iter().map(|(slot, _)| *slot)));
         let mut next = Some(Bytes::new());
         while let Some(after) = next
-            && let Ok(page) = self.engine.scan_page(Space::Meta, &prefix, Some(&after), SCAN_STEP)
+            && let Ok(page) = self.engine.scan_page(Space::Pages, &prefix, Some(&after), SCAN_STEP)
         {
             slots.extend(page.entries.iter().filter_map(|(stored, _)| slot(stored)));
             next = page.next;
@@ -143,7 +146,8 @@ impl PageSource for PageStore {
         let stored = stored_key(key, slot);
         let staged =
             lock(&self.in_flight).get(&stored[..stored.len() - size_of::<u64>()]).and_then(|writes| writes.get(slot));
-        let page = staged.map_or_else(|| get_within_allowance(&*self.engine, &stored)?.map_err(page_error), Ok)?;
+        let page = staged
+            .map_or_else(|| get_within_allowance(&*self.engine, Space::Pages, &stored)?.map_err(page_error), Ok)?;
         allowance::spend(READ_COST + page.as_ref().map_or(0, Bytes::len)).map(|()| page)
     }
 }
@@ -154,10 +158,10 @@ pub(crate) struct SnapshotPages<'a>(pub &'a dyn Ranges);
 impl PageSource for SnapshotPages<'_> {
     fn page(&self, key: &Key, slot: u64) -> PageResult<Option<Bytes>> {
         let stored = stored_key(key, slot);
-        match self.0.scan(Space::Meta, &stored, None, 1) {
+        match self.0.scan(Space::Pages, &stored, None, 1) {
             Ok(mut found) => Ok(found.pop().map(|(_, page)| page)),
             // A repair may have written the page again, and would then find nothing more to do.
-            Err(_) => self.0.lookup(Space::Meta, &stored).map_err(page_error),
+            Err(_) => self.0.lookup(Space::Pages, &stored).map_err(page_error),
         }
     }
 }

@@ -28,7 +28,6 @@ mod tests {
     use ::fjall::{AbstractTree, SeqNo};
     use rustix::process::{Rlimit, setrlimit};
 
-    use super::super::layout::Tree;
     use super::super::tests::{flush, open};
     use super::*;
     use crate::{Batch, Engine, Space};
@@ -53,8 +52,8 @@ mod tests {
             batch.put(Space::Objects, vec![key], vec![key; 10_000]);
         }
         engine.apply(batch).unwrap();
-        flush(&engine, Tree::Objects);
-        let lsm = &engine.store.space(Tree::Objects).tree;
+        flush(&engine, Space::Objects);
+        let lsm = &engine.store.keyspace(Space::Objects).tree;
         lsm.major_compact(1, SeqNo::MAX).unwrap();
         engine.store.refresh();
         assert!(lsm.table_count() > FILE_LIMIT.into());

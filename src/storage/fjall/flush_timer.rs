@@ -5,8 +5,8 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use super::layout::Tree;
 use super::store::Store;
+use crate::Space;
 use crate::StorageError;
 
 /// Random, so that the replicas of a partition do not flush at the same time.
@@ -29,7 +29,7 @@ impl FlushTimer {
         *self = FlushTimer::new(now);
         // No batch comes between the keyspaces, so their tables are consistent without the journal.
         let writer = store.writer();
-        let mut trees = Tree::ALL.into_iter().filter(|tree| !store.integrity.is_compaction_blocked(*tree));
-        trees.try_for_each(|tree| writer.flush(tree))
+        let mut trees = Space::ALL.into_iter().filter(|space| !store.integrity.is_compaction_blocked(*space));
+        trees.try_for_each(|space| writer.flush(space))
     }
 }

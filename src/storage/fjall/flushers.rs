@@ -14,11 +14,11 @@ use ::fjall::{AbstractTree, Error, Keyspace, PersistMode, Slice};
 use kv_core::sync::lock;
 use lsm_tree::Memtable;
 
-use super::layout::Tree;
 use super::pacing::CompactionPacer;
 use super::store::Store;
 use super::throttle;
 use super::tree_view::memory_bytes;
+use crate::Space;
 
 pub(super) const THREADS: usize = 2;
 /// A flush pauses as a compaction does, after this much. It takes about a millisecond.
@@ -33,7 +33,7 @@ const URGENT: f64 = 0.75;
 const SCHEDULE_PROGRESS: f64 = 1.0 / 32.0;
 
 struct Request {
-    tree: Tree,
+    space: Space,
     /// Dropped once the flusher has the flush lock.
     locked: Sender<Infallible>,
     sealed: Receiver<Arc<Memtable>>,
@@ -47,13 +47,19 @@ pub(super) struct IdleFlushers(Mutex<Option<Vec<Sender<Request>>>>);
 
 impl IdleFlushers {
     /// Passes the active memtable to a flusher if possible. `rotate` returns whether it has sealed that.
-    pub fn seal<E>(&self, space: &Keyspace, tree: Tree, rotate: impl FnOnce() -> Result<bool, E>) -> Result<(), E> {
-        let memtable = space.tree.active_memtable();
+    pub fn seal<E>(
+        &self,
+        keyspace: &Keyspace,
+        space: Space,
+        rotate: impl FnOnce() -> Result<bool, E>,
+    ) -> Result<(), E> {
+        let memtable = keyspace.tree.active_memtable();
         // An earlier flush would have the lock, and its table must be registered first.
-        let is_paced = memtable.size() > STEP_BYTES && space.tree.sealed_memtable_count() == 0;
-        let flusher = is_paced.then(|| self.reserve(tree)).flatten();
+        let is_paced = memtable.size() > STEP_BYTES && keyspace.tree.sealed_memtable_count() == 0;
+        let flusher = is_paced.then(|| self.reserve(space)).flatten();
         // Fjall may have sealed a memtable by itself meanwhile.
-        let is_oldest = space.tree.active_memtable().id() == memtable.id() && space.tree.sealed_memtable_count() == 0;
+        let is_oldest =
+            keyspace.tree.active_memtable().id() == memtable.id() && keyspace.tree.sealed_memtable_count() == 0;
         if rotate()?
             && let Some(flusher) = flusher.filter(|_| is_oldest)
         {
@@ -63,10 +69,10 @@ impl IdleFlushers {
     }
 
     /// Returns once a flusher has the keyspace's flush lock.
-    fn reserve(&self, tree: Tree) -> Option<Sender<Arc<Memtable>>> {
+    fn reserve(&self, space: Space) -> Option<Sender<Arc<Memtable>>> {
         let channel = lock(&self.0).as_mut()?.pop()?;
         let ((locked, has_lock), (sender, sealed)) = (mpsc::channel(), mpsc::channel());
-        channel.clone().send(Request { tree, locked, sealed, channel }).ok()?;
+        channel.clone().send(Request { space, locked, sealed, channel }).ok()?;
         let Err(_) = has_lock.recv();
         Some(sender)
     }
@@ -86,11 +92,11 @@ impl Flushers {
             lock(&store.flushers.0).get_or_insert_default().push(sender);
             let (store, pacer) = (store.clone(), pacer.clone());
             flushers.threads.push(thread::Builder::new().name("kv-flush".into()).spawn(move || {
-                for Request { tree, locked, sealed, channel } in requests {
-                    let _flushing = store.space(tree).tree.get_flush_lock();
+                for Request { space, locked, sealed, channel } in requests {
+                    let _flushing = store.keyspace(space).tree.get_flush_lock();
                     drop(locked);
                     if let Ok(memtable) = sealed.recv()
-                        && let Err(error) = flush(&store, &pacer, tree, &memtable)
+                        && let Err(error) = flush(&store, &pacer, space, &memtable)
                     {
                         store.write_failed(error);
                     }
@@ -112,7 +118,7 @@ impl Drop for Flushers {
     }
 }
 
-fn flush(store: &Store, pacer: &CompactionPacer, tree: Tree, memtable: &Memtable) -> Result<(), Error> {
+fn flush(store: &Store, pacer: &CompactionPacer, space: Space, memtable: &Memtable) -> Result<(), Error> {
     // Otherwise a power loss could keep the part of a batch that is in this table, and lose the rest.
     store.ledger.sync(|| store.database.persist(PersistMode::SyncData))?;
     let (mut step_bytes, mut last, count) = (0, None::<Slice>, memtable.len() as f64);
@@ -125,13 +131,13 @@ fn flush(store: &Store, pacer: &CompactionPacer, tree: Tree, memtable: &Memtable
         step_bytes += (key.len() + entry.value.len()) as u64;
         if step_bytes >= STEP_BYTES {
             step_bytes = 0;
-            if may_pause(store, tree, &mut schedule, index as f64 / count) {
+            if may_pause(store, space, &mut schedule, index as f64 / count) {
                 pacer.pause();
             }
         }
         Some(Ok(entry))
     });
-    let lsm = &store.space(tree).tree;
+    let lsm = &store.keyspace(space).tree;
     if let Some((tables, _)) = lsm.flush_to_tables(paced)? {
         lsm.register_tables(&tables, None, None, &[memtable.id()], store.database.visible_seqno())?;
     }
@@ -139,9 +145,9 @@ fn flush(store: &Store, pacer: &CompactionPacer, tree: Tree, memtable: &Memtable
 }
 
 /// `progress` is the fraction of the entries that the flush has written.
-fn may_pause(store: &Store, tree: Tree, schedule: &mut Schedule, progress: f64) -> bool {
+fn may_pause(store: &Store, space: Space, schedule: &mut Schedule, progress: f64) -> bool {
     let view = store.view.load();
-    let filled = memory_bytes(&view.tree(tree).memtables[0]) as f64 / store.memtables.typical_bytes as f64;
+    let filled = memory_bytes(&view.tree(space).memtables[0]) as f64 / store.memtables.typical_bytes as f64;
     schedule.is_ahead(progress, filled) && filled.max(throttle::pressure(&view, &store.memtables)) < URGENT
 }
 
@@ -203,11 +209,11 @@ mod tests {
             batch.changes.extend(changes);
             engine.apply(batch).unwrap();
             if round != 1 {
-                flush(&engine, Tree::Objects);
+                flush(&engine, Space::Objects);
             }
         }
         let counts = Vec::from_iter(
-            engine.store.view.load().tree(Tree::Objects).tables.iter().map(|table| table.metadata.item_count),
+            engine.store.view.load().tree(Space::Objects).tables.iter().map(|table| table.metadata.item_count),
         );
         assert_eq!(counts, [500, 500]);
         assert!(engine.store.database.write_buffer_size() > 1_000_000, "fjall counts only its own flushes");
@@ -225,12 +231,12 @@ mod tests {
             batch.put(space, &b"key"[..], vec![0; bytes as usize]);
             engine.apply(batch).unwrap();
         };
-        let hints = || engine.store.view.load().trees[Tree::Hints as usize].clone();
+        let hints = || engine.store.view.load().trees[Space::Hints as usize].clone();
         write(Space::Hints, 2 * STEP_BYTES);
         for _ in 0..8 {
             (0..20).for_each(|_| write(Space::Objects, AGE_BYTES_MAX / 160));
             assert_eq!(hints().memtables[0].len(), 1);
-            flush(&engine, Tree::Objects);
+            flush(&engine, Space::Objects);
         }
         write(Space::Objects, 1);
         assert!(hints().memtables[0].is_empty());

@@ -8,8 +8,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::super::{Batch, Space};
 
-/// The spaces that are metered. The pages of collections are in the second.
-const SPACES: [Space; 2] = [Space::Objects, Space::Meta];
 /// The key of the estimate in [`Space::Meta`].
 pub(super) const KEY: &[u8] = b"garbage";
 /// Less garbage is not worth a compaction, and a smaller change is not worth storing.
@@ -43,7 +41,7 @@ impl GarbageMeter {
 
     /// Counts a batch that is about to be applied, and adds the estimate to it if that has changed much.
     pub fn on_apply(&self, batch: &mut Batch) {
-        let objects = batch.changes.iter().filter(|(space, ..)| SPACES.contains(space));
+        let objects = batch.changes.iter().filter(|(space, ..)| *space != Space::Hints);
         let bytes = objects.map(|(_, key, value)| key.len() + value.as_ref().map_or(0, |value| value.len()));
         self.written.fetch_add(bytes.sum::<usize>() as u64, Relaxed);
         self.batches.fetch_add(1, Relaxed);

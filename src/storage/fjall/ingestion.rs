@@ -6,19 +6,19 @@
 use bytes::Bytes;
 
 use super::FjallEngine;
-use super::layout::Tree;
+use crate::Space;
 use crate::{Batch, SortedEntries, StorageError};
 
 /// The free space is checked after this much.
 const UNCHECKED_BYTES_MAX: u64 = 1 << 20;
 
 impl FjallEngine {
-    /// See [`crate::Engine::ingest`]. All keys must belong to `tree`.
-    pub(super) fn ingest_tables(&self, tree: Tree, entries: SortedEntries) -> Result<(), StorageError> {
+    /// See [`crate::Engine::ingest`].
+    pub(super) fn ingest_tables(&self, space: Space, entries: SortedEntries) -> Result<(), StorageError> {
         let store = &*self.store;
         store.check()?;
         let failed = |error| store.write_failed(error);
-        let mut ingestion = store.space(tree).start_ingestion().map_err(failed)?;
+        let mut ingestion = store.keyspace(space).start_ingestion().map_err(failed)?;
         let mut unchecked_bytes = 0;
         for (key, value) in entries {
             Batch::check_sizes(&key, value.len())?;
@@ -33,7 +33,7 @@ impl FjallEngine {
         drop(writer);
         store.refresh();
         // A start takes a table that is newer than the journal's last batch for a sign of lost batches.
-        let marker = (Tree::Meta, Bytes::from_static(super::watermark::KEY), Some(Bytes::new()));
+        let marker = (Space::Meta, Bytes::from_static(super::watermark::KEY), Some(Bytes::new()));
         store.writer().commit(std::iter::once(marker))
     }
 }

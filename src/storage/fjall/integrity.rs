@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use ::fjall::LsmError;
 
-use super::layout::Tree;
 use super::pacing::CompactionPacer;
 use super::store::Store;
 use super::table_reader::is_eio;
 use super::table_scan::TableScan;
 use super::view::View;
 use super::{is_corruption, tables_folder};
+use crate::Space;
 
 /// A block that returns `EIO` for this long is damaged. Further ones need to fail only twice.
 const UNREADABLE_TIME: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ const STEP_BYTES: usize = 256 << 10;
 #[derive(Default)]
 pub(super) struct Integrity {
     damage: OnceLock<String>,
-    is_compaction_blocked: [AtomicBool; Tree::ALL.len()],
+    is_compaction_blocked: [AtomicBool; Space::ALL.len()],
     has_searched: AtomicBool,
 }
 
@@ -42,14 +42,14 @@ impl Integrity {
         self.damage.get()
     }
 
-    pub fn is_compaction_blocked(&self, tree: Tree) -> bool {
-        self.is_compaction_blocked[tree as usize].load(Relaxed)
+    pub fn is_compaction_blocked(&self, space: Space) -> bool {
+        self.is_compaction_blocked[space as usize].load(Relaxed)
     }
 
     /// The most level-0 runs in a keyspace that cannot be compacted.
     pub fn blocked_runs(&self, view: &View) -> usize {
-        let blocked = Tree::ALL.into_iter().filter(|tree| self.is_compaction_blocked(*tree));
-        blocked.map(|tree| view.tree(tree).tables.young_runs).max().unwrap_or(0)
+        let blocked = Space::ALL.into_iter().filter(|space| self.is_compaction_blocked(*space));
+        blocked.map(|space| view.tree(space).tables.young_runs).max().unwrap_or(0)
     }
 
     pub fn report(&self, path: &Path, error: &dyn Display) {
@@ -60,10 +60,10 @@ impl Integrity {
 }
 
 /// Returns whether damage was the cause. No further compaction of the keyspace may start then.
-pub(super) fn on_compaction_failed(store: &Store, tree: Tree, error: &LsmError) -> bool {
+pub(super) fn on_compaction_failed(store: &Store, space: Space, error: &LsmError) -> bool {
     if is_corruption(error) {
-        store.integrity.report(&tables_folder(store.space(tree)), error);
-        store.integrity.is_compaction_blocked[tree as usize].store(true, Relaxed);
+        store.integrity.report(&tables_folder(store.keyspace(space)), error);
+        store.integrity.is_compaction_blocked[space as usize].store(true, Relaxed);
     }
     is_corruption(error)
 }
@@ -115,13 +115,13 @@ mod tests {
     fn add_table(engine: &FjallEngine) -> Result<(), StorageError> {
         let mut batch = Batch::default();
         batch.put(Space::Objects, "key", vec![1; 100]);
-        engine.apply(batch).map(|()| flush(engine, Tree::Objects))
+        engine.apply(batch).map(|()| flush(engine, Space::Objects))
     }
 
     fn damaged_engine(path: &Path) -> FjallEngine {
         let engine = open(path);
         add_table(&engine).unwrap();
-        let table = engine.store.view.load().tree(Tree::Objects).tables.iter().next().unwrap().path.clone();
+        let table = engine.store.view.load().tree(Space::Objects).tables.iter().next().unwrap().path.clone();
         File::options().write(true).open(&*table).unwrap().write_all_at(b"damage", 40).unwrap();
         engine
     }
@@ -147,14 +147,14 @@ mod tests {
             engine.apply(batch).unwrap();
         };
         write(&["a", "n", "z"]);
-        flush(&engine, Tree::Objects);
-        let table = engine.store.view.load().tree(Tree::Objects).tables.iter().next().unwrap().path.clone();
+        flush(&engine, Space::Objects);
+        let table = engine.store.view.load().tree(Space::Objects).tables.iter().next().unwrap().path.clone();
         File::options().write(true).open(&*table).unwrap().write_all_at(b"damage", 40).unwrap();
         engine.scan(Space::Objects, b"m", None, 10).unwrap_err();
 
         engine.note_new_prefix(Space::Objects, b"m");
         write(&["m1", "m2"]);
-        flush(&engine, Tree::Objects);
+        flush(&engine, Space::Objects);
         write(&["m3"]);
         assert_eq!(engine.scan(Space::Objects, b"m", None, 10).unwrap().len(), 3);
         assert_eq!(engine.snapshot().unwrap().scan(Space::Objects, b"m", Some(b"m1"), 10).unwrap().len(), 2);
@@ -180,10 +180,10 @@ mod tests {
         let engine = open(dir.path());
         for step in [1, 10] {
             write(&engine, step);
-            flush(&engine, Tree::Objects);
+            flush(&engine, Space::Objects);
         }
         write(&engine, 7);
-        let newer = engine.store.view.load().tree(Tree::Objects).tables.iter().next().unwrap().path.clone();
+        let newer = engine.store.view.load().tree(Space::Objects).tables.iter().next().unwrap().path.clone();
         File::options().write(true).open(&*newer).unwrap().write_all_at(b"damage", 40).unwrap();
         engine.scan(Space::Objects, &[], None, 1).unwrap_err();
 
@@ -206,7 +206,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let engine = damaged_engine(dir.path());
         (1..YOUNG_RUNS_HIGH).for_each(|_| add_table(&engine).unwrap());
-        until("a compaction has failed", || engine.store.integrity.is_compaction_blocked(Tree::Objects));
+        until("a compaction has failed", || engine.store.integrity.is_compaction_blocked(Space::Objects));
         let error = (0..2).find_map(|_| add_table(&engine).err()).unwrap();
         assert!(error.needs_reopen() && engine.damage().is_some(), "{error}");
     }

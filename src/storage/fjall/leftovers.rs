@@ -14,12 +14,12 @@ use kv_core::sync::lock;
 
 use super::compactors::{TABLE_BYTES, merge_width};
 use super::disposal::Disposal;
-use super::layout::Tree;
 use super::numbered::number;
 use super::space_budget::Needs;
 use super::store::Store;
 use super::tables_folder;
 use super::tree_view::{TreeView, memory_bytes};
+use crate::Space;
 
 /// Polls between two measurements of the unused tables.
 const MEASURE_POLLS: u64 = 50;
@@ -29,7 +29,7 @@ const FREEING_STEP: usize = 64;
 
 /// Follows the table files of one keyspace.
 pub(super) struct TableFiles {
-    pub tree: Tree,
+    pub space: Space,
     polls: u64,
     version: Option<u64>,
     /// The IDs of the tables in use.
@@ -39,29 +39,29 @@ pub(super) struct TableFiles {
 }
 
 impl TableFiles {
-    pub fn new(tree: Tree) -> TableFiles {
-        TableFiles { tree, polls: 0, version: None, tables: BTreeSet::new(), passing_bytes: 0 }
+    pub fn new(space: Space) -> TableFiles {
+        TableFiles { space, polls: 0, version: None, tables: BTreeSet::new(), passing_bytes: 0 }
     }
 
     /// Passes the replaced tables to `disposal`, and returns whether the tables have changed. Call it every few
     /// milliseconds, before [`ViewCollector::poll`].
     pub fn poll(&mut self, store: &Store, view: &TreeView, disposal: &mut Disposal) -> bool {
-        let space = store.space(self.tree);
+        let keyspace = store.keyspace(self.space);
         let has_changed = self.version.replace(view.tables.version) != Some(view.tables.version);
         if has_changed {
-            let (tables, folder) = (view.tables.iter().map(|table| table.id()).collect(), tables_folder(space));
+            let (tables, folder) = (view.tables.iter().map(|table| table.id()).collect(), tables_folder(keyspace));
             self.tables.difference(&tables).for_each(|replaced| disposal.hold(folder.join(replaced.to_string())));
             self.tables = tables;
         }
-        if space.tree.version_free_list_len() > 0 {
-            let mut history = space.tree.get_version_history_lock();
-            if let Err(error) = history.maintenance(space.path(), store.database.visible_seqno()) {
+        if keyspace.tree.version_free_list_len() > 0 {
+            let mut history = keyspace.tree.get_version_history_lock();
+            if let Err(error) = history.maintenance(keyspace.path(), store.database.visible_seqno()) {
                 log::debug!("cannot delete compacted tables yet; will retry: {error}");
             }
         }
         self.polls += 1;
         if self.polls.is_multiple_of(MEASURE_POLLS) {
-            let files = fs::read_dir(tables_folder(space)).into_iter().flatten().flatten();
+            let files = fs::read_dir(tables_folder(keyspace)).into_iter().flatten().flatten();
             let passing = files.filter(|file| number(&file.path()).is_some_and(|table| !self.tables.contains(&table)));
             self.passing_bytes = passing.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
         }
@@ -74,7 +74,7 @@ impl TableFiles {
     }
 
     pub fn needs(&self, view: &TreeView) -> Needs {
-        let first_level_bytes = TABLE_BYTES * u64::from(merge_width(self.tree, view.tables.bytes()));
+        let first_level_bytes = TABLE_BYTES * u64::from(merge_width(self.space, view.tables.bytes()));
         Needs {
             in_memory_bytes: view.memtables.iter().map(|memtable| memtable.size()).sum(),
             merge_bytes: merge_bytes(&view.tables.level_bytes, first_level_bytes),

@@ -9,10 +9,10 @@ use std::{mem, thread};
 
 use lsm_tree::MemtableId;
 
-use super::layout::Tree;
 use super::store::Store;
 use super::throttle::YOUNG_RUNS_HIGH;
 use super::view::View;
+use crate::Space;
 
 /// While the engine serves requests, compactions run for at least this share of the time per core, up to a limit.
 const SHARE_PER_CORE: f64 = 0.0125;
@@ -68,7 +68,7 @@ impl Activity {
 
 pub(super) struct Load {
     measured: Instant,
-    writes: [WriteRate; Tree::ALL.len()],
+    writes: [WriteRate; Space::ALL.len()],
     activity: Activity,
     throttle_pauses: u64,
     is_throttled: bool,

@@ -12,7 +12,6 @@ use super::disposal::Disposal;
 use super::flush_timer::FlushTimer;
 use super::flushers::Flushers;
 use super::integrity;
-use super::layout::Tree;
 use super::leftovers::{TableFiles, ViewCollector};
 use super::load::Load;
 use super::numbered::Numbered;
@@ -22,6 +21,7 @@ use super::reclaim::SpaceReclaimer;
 use super::store::Store;
 use super::tables_folder;
 use super::writeback::Writeback;
+use crate::Space;
 
 /// The polling interval while tables are being written or deleted files truncated, unless that work is slow.
 const TICK: Duration = Duration::from_millis(10);
@@ -87,7 +87,7 @@ struct Poller {
     pacer: CompactionPacer,
     load: Load,
     compactions: Requests,
-    tables: [(TableFiles, Writeback); Tree::ALL.len()],
+    tables: [(TableFiles, Writeback); Space::ALL.len()],
     journals: Numbered,
     disposal: Disposal,
     flush_timer: FlushTimer,
@@ -102,7 +102,8 @@ impl Poller {
             pacer,
             load: Load::new(),
             compactions,
-            tables: Tree::ALL.map(|tree| (TableFiles::new(tree), Writeback::new(tables_folder(store.space(tree))))),
+            tables: Space::ALL
+                .map(|space| (TableFiles::new(space), Writeback::new(tables_folder(store.keyspace(space))))),
             journals: Numbered::journals(store.path.clone()),
             disposal: Disposal::default(),
             flush_timer: FlushTimer::new(Instant::now()),
@@ -127,13 +128,13 @@ impl Poller {
         let (view, mut is_busy) = (store.view.load_full(), has_writes);
         for (files, writeback) in &mut self.tables {
             writeback.poll();
-            if files.poll(store, view.tree(files.tree), &mut self.disposal) {
-                store.ledger.on_tables_changed(store.space(files.tree));
-                self.compactions.add(files.tree);
+            if files.poll(store, view.tree(files.space), &mut self.disposal) {
+                store.ledger.on_tables_changed(store.keyspace(files.space));
+                self.compactions.add(files.space);
             }
-            is_busy |= files.is_busy() || view.tree(files.tree).sealed > 0;
+            is_busy |= files.is_busy() || view.tree(files.space).sealed > 0;
         }
-        store.budget.note(self.tables.iter().map(|(files, _)| files.needs(view.tree(files.tree))).sum());
+        store.budget.note(self.tables.iter().map(|(files, _)| files.needs(view.tree(files.space))).sum());
         self.load.measure(store, &view);
         let share = self.load.compaction_share(store, &view);
         self.pacer.set_backlog(view.young_runs(), share);

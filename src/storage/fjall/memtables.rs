@@ -6,9 +6,9 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::layout::Tree;
 use super::tree_view::memory_bytes;
 use super::view::View;
+use crate::Space;
 
 /// A larger memtable saves little compaction, but lengthens a restart and adds to the memory of a snapshot.
 const TYPICAL_BYTES_MAX: u64 = 60 << 20;
@@ -27,7 +27,7 @@ pub(super) struct MemtableLimits {
     /// flush and compact at the same time, and no quorum could avoid the slow ones.
     next_bytes: AtomicU64,
     /// For each keyspace, how much the others have flushed since its memtable was first written.
-    age_bytes: [AtomicU64; Tree::ALL.len()],
+    age_bytes: [AtomicU64; Space::ALL.len()],
 }
 
 impl MemtableLimits {
@@ -38,21 +38,21 @@ impl MemtableLimits {
     }
 
     /// The keyspace whose memtable the caller must flush now.
-    pub fn due_for_flush(&self, view: &View) -> Option<Tree> {
-        let sizes = Tree::ALL.map(|tree| (tree, memory_bytes(&view.tree(tree).memtables[0])));
+    pub fn due_for_flush(&self, view: &View) -> Option<Space> {
+        let sizes = Space::ALL.map(|space| (space, memory_bytes(&view.tree(space).memtables[0])));
         let (largest, bytes) = sizes.into_iter().max_by_key(|(_, bytes)| *bytes)?;
         let total: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
         if bytes >= self.next_bytes.load(Relaxed) || total >= self.total_bytes / 2 {
             self.next_bytes.store(draw(self.typical_bytes), Relaxed);
             return Some(largest);
         }
-        let old = Tree::ALL.into_iter().find(|tree| self.age_bytes[*tree as usize].load(Relaxed) >= AGE_BYTES_MAX);
+        let old = Space::ALL.into_iter().find(|space| self.age_bytes[*space as usize].load(Relaxed) >= AGE_BYTES_MAX);
         old.filter(|_| !view.is_flushing())
     }
 
     /// Whether a small batch of this size may make a flush [due](MemtableLimits::due_for_flush).
     pub fn may_fill(&self, view: &View, batch_bytes: u64) -> bool {
-        let sizes = Tree::ALL.map(|tree| memory_bytes(&view.tree(tree).memtables[0]));
+        let sizes = Space::ALL.map(|space| memory_bytes(&view.tree(space).memtables[0]));
         let added = batch_bytes * MEMORY_PER_BYTE_MAX;
         sizes.iter().any(|bytes| bytes + added >= self.next_bytes.load(Relaxed))
             || sizes.iter().sum::<u64>() + added >= self.total_bytes / 2
@@ -60,10 +60,13 @@ impl MemtableLimits {
     }
 
     /// Call it with the view from before the memtable of `flushed` was sealed.
-    pub fn on_flush(&self, view: &View, flushed: Tree) {
-        let size = |tree: Tree| view.tree(tree).memtables[0].size();
-        for (tree, age) in Tree::ALL.into_iter().zip(&self.age_bytes) {
-            age.store(if tree == flushed || size(tree) == 0 { 0 } else { age.load(Relaxed) + size(flushed) }, Relaxed);
+    pub fn on_flush(&self, view: &View, flushed: Space) {
+        let size = |space: Space| view.tree(space).memtables[0].size();
+        for (space, age) in Space::ALL.into_iter().zip(&self.age_bytes) {
+            age.store(
+                if space == flushed || size(space) == 0 { 0 } else { age.load(Relaxed) + size(flushed) },
+                Relaxed,
+            );
         }
     }
 }

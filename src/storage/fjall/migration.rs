@@ -1,6 +1,6 @@
 //! Brings the data directory of an older release to [`FORMAT_NEW`], before the store serves.
 //!
-//! Format 3 has the keys of the [added keyspaces](Tree::ADDED) in `meta`. Releases 0.1.4 to 0.1.7 moved them in the
+//! Format 3 has the keys of the [added keyspaces](Space::ADDED) in `meta`. Releases 0.1.4 to 0.1.7 moved them in the
 //! background, so a directory of format 4 or 5 may still have some there. Nothing but this module and
 //! [`rescue`](super::rescue) looks for them.
 //!
@@ -19,11 +19,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::compactors::TABLE_BYTES;
-use super::layout::{MOVED_PREFIXES, Tree};
 use super::store::Store;
 use super::{FjallEngine, major, reading_failed};
 use crate::directory::DataDir;
 use crate::identity::FORMAT_NEW;
+use crate::space::ADDED_PREFIXES;
 use crate::{Engine, ScanPage, Space, StorageError};
 
 /// An empty file. It shows that no key was left in `meta`, which a damaged block can hide later.
@@ -63,7 +63,7 @@ pub(crate) fn run(engine: &FjallEngine, directory: &mut DataDir) -> Result<(), S
 
 /// The marker excuses only damage. Keys that can be read still move, since a salvage may have undone their batches.
 fn is_finished(store: &Store, has_marker: bool) -> Result<bool, StorageError> {
-    for prefix in MOVED_PREFIXES {
+    for prefix in ADDED_PREFIXES {
         match read_page(store, prefix, None) {
             Ok(page) if page == ScanPage::default() => {}
             Ok(_) => return Ok(false),
@@ -84,7 +84,7 @@ fn unmoved_bytes(store: &Store) -> Result<u64, StorageError> {
     })?;
     // The tables are compressed, but may also have keys that have moved already.
     let view = store.view.load();
-    let meta = view.tree(Tree::Meta);
+    let meta = view.tree(Space::Meta);
     Ok(if meta.sealed == 0 { bytes.min(meta.tables.bytes() + meta.memory_bytes()) } else { bytes })
 }
 
@@ -100,8 +100,8 @@ fn move_keys(store: &Store, mut bytes_left: u64) -> Result<(), StorageError> {
         for (key, value) in entries {
             // A slice would keep its whole block in memory.
             let key = Bytes::copy_from_slice(&key);
-            changes.push((Tree::of(Space::Meta, &key), key.clone(), Some(Bytes::copy_from_slice(&value))));
-            changes.push((Tree::Meta, key, None));
+            changes.push((Space::of(&key), key.clone(), Some(Bytes::copy_from_slice(&value))));
+            changes.push((Space::Meta, key, None));
         }
         store.writer().commit(changes.into_iter())?;
         store.meter.on_moved(bytes);
@@ -112,8 +112,8 @@ fn move_keys(store: &Store, mut bytes_left: u64) -> Result<(), StorageError> {
 
 /// Otherwise each start would scan the old copies and their tombstones.
 fn free_old_copies(store: &Store) -> Result<(), StorageError> {
-    let meta = store.space(Tree::Meta);
-    store.writer().flush(Tree::Meta)?;
+    let meta = store.keyspace(Space::Meta);
+    store.writer().flush(Space::Meta)?;
     while meta.sealed_memtable_count() > 0 {
         store.check()?;
         thread::sleep(FLUSH_POLL);
@@ -130,7 +130,7 @@ fn for_each_page(
     store: &Store,
     mut visit: impl FnMut(Vec<(Bytes, Bytes)>) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
-    for prefix in MOVED_PREFIXES {
+    for prefix in ADDED_PREFIXES {
         let mut next = Some(Bytes::new());
         while let Some(after) = next {
             let page = read_page(store, prefix, Some(&after))?;
@@ -144,7 +144,7 @@ fn for_each_page(
 }
 
 fn read_page(store: &Store, prefix: &[u8], after: Option<&[u8]>) -> Result<ScanPage, StorageError> {
-    let page = store.view.load().newest().page_in(Tree::Meta, prefix, after, STEP_ENTRIES);
+    let page = store.view.load().newest().page(Space::Meta, prefix, after, STEP_ENTRIES);
     page.map_err(|error| reading_failed(&store.path, error.into()))
 }
 

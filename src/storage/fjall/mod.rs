@@ -55,7 +55,7 @@ mod ingestion;
 mod integrity;
 mod journal;
 mod key_filter;
-pub(crate) mod layout;
+mod layout;
 mod ledger;
 mod leftovers;
 mod load;
@@ -107,7 +107,6 @@ use ::fjall::{Error, Keyspace, LsmError};
 use bytes::Bytes;
 use kv_core::sync::lock;
 
-use self::layout::Tree;
 use self::maintenance::Maintenance;
 use self::ranges::{EngineSnapshot, Viewed};
 use self::reserve::Reserve;
@@ -208,7 +207,8 @@ impl Engine for FjallEngine {
     }
 
     fn ingest(&self, space: Space, prefix: &[u8], entries: SortedEntries) -> Result<(), StorageError> {
-        self.ingest_tables(Tree::of(space, prefix), entries)
+        debug_assert!(space.may_have(prefix), "{} does not belong in {space:?}", prefix.escape_ascii());
+        self.ingest_tables(space, entries)
     }
 
     fn sync(&self) -> Result<(), StorageError> {
@@ -222,7 +222,7 @@ impl Engine for FjallEngine {
     }
 
     fn snapshot_without_queues(&self) -> Result<Box<dyn Ranges>, StorageError> {
-        let view = Arc::new(self.store.view.load().without(Tree::Queues));
+        let view = Arc::new(self.store.view.load().without(Space::Queues));
         lock(&self.store.retired).push(view.clone());
         Ok(Box::new(EngineSnapshot::new(&self.store, view)))
     }

@@ -12,7 +12,6 @@ use ::fjall::compaction::filter::Factory;
 use ::fjall::{AbstractTree, Database, Error, Keyspace};
 
 use super::journal::Journals;
-use super::layout::{self, Tree};
 use super::ledger::Ledger;
 use super::maintenance::Maintenance;
 use super::pacing::CompactionPacer;
@@ -21,9 +20,9 @@ use super::space_budget::SpaceBudget;
 use super::store::Store;
 use super::syncs::Syncs;
 use super::workers::{WORKERS, with_low_priority};
-use super::{FjallEngine, Settings, cut, descriptors, manifest, memtables, reading_failed, strays, versions};
+use super::{FjallEngine, Settings, cut, descriptors, layout, manifest, memtables, reading_failed, strays, versions};
 use crate::file_lock::LockedFile;
-use crate::{StorageError, disk};
+use crate::{Space, StorageError, disk};
 
 /// Fjall creates this file last, so it marks a complete database.
 pub(super) const VERSION_FILE: &str = "version";
@@ -75,15 +74,16 @@ impl FjallEngine {
             .worker_threads(WORKERS);
         let database = with_low_priority(|| builder.open()).map_err(failed)?;
         let discarded_bytes = journals.discarded_bytes()?;
-        let space = |tree: Tree| {
-            let may_be_new = !exists || may_add_keyspaces && Tree::ADDED.contains(&tree);
-            if !may_be_new && !database.keyspace_exists(tree.name()) {
-                return Err(StorageError::corrupt(path, format!("its key space {:?} is missing", tree.name())));
+        let open_keyspace = |space: Space| {
+            let name = layout::name(space);
+            let may_be_new = !exists || may_add_keyspaces && Space::ADDED.contains(&space);
+            if !may_be_new && !database.keyspace_exists(name) {
+                return Err(StorageError::corrupt(path, format!("its key space {name:?} is missing")));
             }
-            database.keyspace(tree.name(), layout::options).map_err(failed)
+            database.keyspace(name, layout::options).map_err(failed)
         };
-        let spaces: Vec<Keyspace> = Tree::ALL.into_iter().map(space).collect::<Result<_, _>>()?;
-        let spaces = Tree::ALL.map(|tree| spaces[tree as usize].clone());
+        let spaces: Vec<Keyspace> = Space::ALL.into_iter().map(open_keyspace).collect::<Result<_, _>>()?;
+        let spaces = Space::ALL.map(|space| spaces[space as usize].clone());
         let flushed = spaces.iter().filter_map(|space| space.tree.get_highest_persisted_seqno()).max();
         let at_path = |error| StorageError::io(path, error);
         // Fjall does not fsync the directory entry of a new keyspace.

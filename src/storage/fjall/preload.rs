@@ -43,7 +43,6 @@ fn take_next(view: &View, cache_bytes: u64) -> Option<Arc<TableReader>> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::layout::Tree;
     use super::super::tests::{flush, until};
     use super::super::{FjallEngine, Settings};
     use super::*;
@@ -56,10 +55,10 @@ mod tests {
         let mut batch = Batch::default();
         (0..10_000u32).for_each(|key| batch.put(Space::Objects, key.to_be_bytes().to_vec(), vec![1; 200]));
         engine.apply(batch).unwrap();
-        flush(&engine, Tree::Objects);
-        engine.store.space(Tree::Objects).major_compact().unwrap();
+        flush(&engine, Space::Objects);
+        engine.store.keyspace(Space::Objects).major_compact().unwrap();
         engine.store.refresh();
-        let bytes = engine.store.view.load().tree(Tree::Objects).tables.iter().next().unwrap().partition_bytes();
+        let bytes = engine.store.view.load().tree(Space::Objects).tables.iter().next().unwrap().partition_bytes();
         assert!(bytes > 15_000, "{bytes}");
         (engine, bytes)
     }

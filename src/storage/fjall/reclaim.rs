@@ -20,13 +20,13 @@ use kv_core::backoff::Backoff;
 
 use super::compactors::TABLE_BYTES;
 use super::garbage::{self, Reading};
-use super::layout::Tree;
 use super::pacing::CompactionPacer;
 use super::stepwise::compact_in_steps;
 use super::store::Store;
 use super::tree_view::TreeView;
 use super::view::View;
 use super::{integrity, major, stragglers, table_size, watermark};
+use crate::Space;
 
 /// The minimum interval between two attempts. It doubles with each failure, unless the disk is nearly full.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -77,7 +77,7 @@ fn ends_in_time(bytes: u64, written_per_s: u64) -> bool {
 
 /// The keyspaces whose garbage the meter counts.
 fn metered(view: &View) -> impl Iterator<Item = &TreeView> {
-    Tree::ALL.into_iter().filter(|tree| *tree != Tree::Hints).map(|tree| view.tree(tree))
+    Space::ALL.into_iter().filter(|space| *space != Space::Hints).map(|space| view.tree(space))
 }
 
 pub(super) struct SpaceReclaimer {
@@ -157,7 +157,7 @@ impl SpaceReclaimer {
             usage.needs_compaction() && !is_emptying || is_short && reading.batches != self.compacted_batches;
         if self.is_pending || journals > 1 && usage.is_significant(reading.replaced - self.flushed.replaced) {
             self.flushed = reading;
-            if let Err(error) = Tree::ALL.into_iter().try_for_each(|tree| store.writer().flush(tree)) {
+            if let Err(error) = Space::ALL.into_iter().try_for_each(|space| store.writer().flush(space)) {
                 log::warn!("cannot flush the memtables to reclaim disk space: {error}");
             }
         }
@@ -185,7 +185,7 @@ impl SpaceReclaimer {
             self.last = Some(Instant::now());
             return;
         }
-        let is_done = Tree::ALL.map(|tree| self.compact_tree(tree, written_per_s));
+        let is_done = Space::ALL.map(|space| self.compact_tree(space, written_per_s));
         if !is_done.contains(&false) {
             store.refresh();
             store.meter.on_freed(self.flushed.garbage);
@@ -197,7 +197,7 @@ impl SpaceReclaimer {
 
     /// Compacts only the logs, and returns whether that and the flush have left too little garbage to rewrite the data.
     fn compact_logs(&mut self, written_per_s: u64) -> bool {
-        self.compact_tree(Tree::Queues, written_per_s);
+        self.compact_tree(Space::Queues, written_per_s);
         self.store.refresh();
         self.measure();
         let garbage = self.store.meter.read().garbage;
@@ -206,8 +206,8 @@ impl SpaceReclaimer {
     }
 
     /// Returns whether the keyspace's tables are free of garbage.
-    fn compact_tree(&self, tree: Tree, written_per_s: u64) -> bool {
-        let (store, tables) = (&*self.store, self.store.view.load().tree(tree).tables.clone());
+    fn compact_tree(&self, space: Space, written_per_s: u64) -> bool {
+        let (store, tables) = (&*self.store, self.store.view.load().tree(space).tables.clone());
         let (bytes, is_short) = (tables.bytes(), store.budget.is_short());
         if tables.level_bytes.last() == Some(&bytes) && tables.iter().all(|table| table.tombstone_count() == 0) {
             return true;
@@ -215,16 +215,16 @@ impl SpaceReclaimer {
         let table_bytes = table_size::target_bytes(&tables);
         // The reference would keep the input of each step on the disk.
         drop(tables);
-        if bytes / LEFT_MIN > store.budget.bytes_for_merges() || store.integrity.is_compaction_blocked(tree) {
+        if bytes / LEFT_MIN > store.budget.bytes_for_merges() || store.integrity.is_compaction_blocked(space) {
             return false;
         }
-        if bytes >= STEPWISE_BYTES_MIN && !is_short && compact_in_steps(store, &self.pacer, tree, table_bytes) {
+        if bytes >= STEPWISE_BYTES_MIN && !is_short && compact_in_steps(store, &self.pacer, space, table_bytes) {
             return true;
         }
         (is_short || ends_in_time(bytes, written_per_s))
-            && major::compact(store.space(tree), table_bytes, store.database.visible_seqno())
+            && major::compact(store.keyspace(space), table_bytes, store.database.visible_seqno())
                 .inspect_err(|error| {
-                    integrity::on_compaction_failed(store, tree, error);
+                    integrity::on_compaction_failed(store, space, error);
                     log::info!("a compaction to reclaim disk space was abandoned: {error}");
                 })
                 .is_ok()
@@ -253,10 +253,10 @@ mod tests {
         // Only the garbage of tables is worth a compaction.
         let incompressible = Vec::from_iter(StdRng::seed_from_u64(1).random_iter::<u8>().take(2 * MIB as usize));
         engine.apply(Batch { changes: vec![(Space::Objects, "key".into(), Some(incompressible.into()))] }).unwrap();
-        flush(&engine, Tree::Objects);
-        let running_flush = store.space(Tree::Objects).tree.get_flush_lock();
+        flush(&engine, Space::Objects);
+        let running_flush = store.keyspace(Space::Objects).tree.get_flush_lock();
         engine.apply(batch.clone()).unwrap();
-        store.writer().flush(Tree::Objects).unwrap();
+        store.writer().flush(Space::Objects).unwrap();
         engine.apply(batch).unwrap();
         engine.note_replaced(GIB);
         // The first polls take the sudden garbage for a deletion that is still running.

@@ -25,7 +25,6 @@ use bytes::Bytes;
 
 use self::journals::JournalIndex;
 use self::tables::Tables;
-use super::layout::Tree;
 use super::numbered::number;
 use super::{cut, is_journal, manifest, versions, watermark};
 use crate::{Ranges, ScanPage, Space, StorageError};
@@ -36,16 +35,18 @@ pub const LOST_VALUE: &[u8] = &[0xff];
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// The number of a keyspace's directory. Fjall's own keyspace, which has only names and options, is 0.
-const fn directory_of(tree: Tree) -> u64 {
-    tree as u64 + 1
+const fn directory_of(space: Space) -> u64 {
+    space as u64 + 1
 }
 
+/// The space of a keyspace as in format 3. A migration may have moved only some keys to the added keyspaces, so those
+/// are read together with `meta`.
 fn space_of(keyspace: u64) -> Option<Space> {
     match keyspace {
         0 => None,
-        _ if keyspace == directory_of(Tree::Objects) => Some(Space::Objects),
+        _ if keyspace == directory_of(Space::Objects) => Some(Space::Objects),
         // A hint only refers to an object.
-        _ if keyspace == directory_of(Tree::Hints) => None,
+        _ if keyspace == directory_of(Space::Hints) => None,
         _ => Some(Space::Meta),
     }
 }
@@ -53,7 +54,7 @@ fn space_of(keyspace: u64) -> Option<Space> {
 /// Whether a shard has stored this in place of a value that it could not compute from a damaged one. It counts as a
 /// removal, so that [`DamagedDatabase::with_removed`] finds an intact copy of the earlier value.
 fn is_placeholder(key: &[u8], value: &[u8]) -> bool {
-    value == LOST_VALUE && Tree::of(Space::Meta, key) == Tree::Records
+    value == LOST_VALUE && Space::of(key) == Space::Records
 }
 
 /// One version of a key in a table.
@@ -77,7 +78,8 @@ struct Contents {
     general_damage: Vec<String>,
 }
 
-/// The readable keys of [`Space::Objects`] and [`Space::Meta`]. Cheap to clone.
+/// The readable keys of every space but [`Space::Hints`]. A scan must have a prefix that selects the keys of its space,
+/// unless that is [`Space::Objects`]. Cheap to clone.
 #[derive(Clone)]
 pub struct DamagedDatabase {
     contents: Arc<Contents>,
@@ -106,8 +108,8 @@ impl DamagedDatabase {
         let listed = fs::read_dir(&trees).into_iter().flatten().flatten();
         let mut numbers = BTreeSet::from_iter(listed.filter_map(|entry| number(&entry.path())));
         // A database has either none of the added keyspaces or all of them.
-        let has_added = numbers.last() > Some(&directory_of(Tree::Meta));
-        let expected = Tree::ALL.into_iter().filter(|tree| has_added || !Tree::ADDED.contains(tree));
+        let has_added = numbers.last() > Some(&directory_of(Space::Meta));
+        let expected = Space::ALL.into_iter().filter(|space| has_added || !Space::ADDED.contains(space));
         numbers.extend(expected.map(directory_of));
         numbers.remove(&0);
 
@@ -164,6 +166,7 @@ impl DamagedDatabase {
     /// The shared keyspace of format 3 comes last, because a migration moves keys out of it.
     fn keyspaces(&self, space: Space) -> impl Iterator<Item = (u64, &Tables)> {
         let all = self.contents.keyspaces.iter().rev().map(|(keyspace, tables)| (*keyspace, tables));
+        let space = if Space::ADDED.contains(&space) { Space::Meta } else { space };
         all.filter(move |(keyspace, _)| space_of(*keyspace) == Some(space))
     }
 

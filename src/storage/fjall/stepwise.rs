@@ -7,17 +7,17 @@ use ::fjall::AbstractTree;
 use ::fjall::compaction::Leveled;
 
 use super::compactors::compact;
-use super::layout::Tree;
 use super::pacing::CompactionPacer;
 use super::store::Store;
+use crate::Space;
 
 /// How many tables of the last level one step should rewrite.
 const STEP_TABLES: u64 = 8;
 
 /// Moves what is in the keyspace's tables now to the last level, as tables of `table_bytes`. Returns `false` if fjall
 /// selects no further step: another compaction is in the way, or the step would rewrite more than 50 tables.
-pub(super) fn compact_in_steps(store: &Store, pacer: &CompactionPacer, tree: Tree, table_bytes: u64) -> bool {
-    let lsm = &store.space(tree).tree;
+pub(super) fn compact_in_steps(store: &Store, pacer: &CompactionPacer, space: Space, table_bytes: u64) -> bool {
+    let lsm = &store.keyspace(space).tree;
     let first_new_table = lsm.next_table_id();
     // New writes keep refilling the upper levels.
     for _ in 0..2 * lsm.table_count() {
@@ -38,7 +38,7 @@ pub(super) fn compact_in_steps(store: &Store, pacer: &CompactionPacer, tree: Tre
             };
             (version.id(), Leveled::default().with_l0_threshold(threshold).with_table_target_size(table_bytes))
         };
-        if pacer.is_closing() || !compact(store, pacer, tree, strategy) || lsm.current_version().id() == version {
+        if pacer.is_closing() || !compact(store, pacer, space, strategy) || lsm.current_version().id() == version {
             return false;
         }
     }

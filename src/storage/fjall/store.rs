@@ -12,19 +12,19 @@ use kv_core::sync::lock;
 use super::flushers::IdleFlushers;
 use super::garbage::GarbageMeter;
 use super::integrity::Integrity;
-use super::layout::Tree;
 use super::ledger::Ledger;
 use super::memtables::MemtableLimits;
 use super::origin::{Fingerprint, KnownBatch};
 use super::read_stats::ReadStats;
 use super::space_budget::SpaceBudget;
+use super::table_reader::ReadMode;
 use super::throttle::Throttle;
 use super::tree_view::TreeView;
 use super::view::View;
 use super::watermark::{self, Watermarks};
 use crate::{Batch, Space, StorageError, key_range};
 
-pub(super) type Keyspaces = [Keyspace; Tree::ALL.len()];
+pub(super) type Keyspaces = [Keyspace; Space::ALL.len()];
 
 pub(super) struct Store {
     pub path: PathBuf,
@@ -62,7 +62,7 @@ impl Store {
         let trees = spaces.each_ref().map(|space| Arc::new(TreeView::capture(space, None)));
         let view = View { trees, seqno: database.seqno().into() };
         // A lost estimate only delays a compaction.
-        let garbage = view.newest().get_in(Tree::Meta, super::garbage::KEY).ok().flatten();
+        let garbage = view.newest().get(Space::Meta, super::garbage::KEY, ReadMode::Blocking).ok().flatten();
         Store {
             path,
             view: ArcSwap::from_pointee(view),
@@ -84,8 +84,8 @@ impl Store {
         }
     }
 
-    pub fn space(&self, tree: Tree) -> &Keyspace {
-        &self.spaces[tree as usize]
+    pub fn keyspace(&self, space: Space) -> &Keyspace {
+        &self.spaces[space as usize]
     }
 
     pub fn has_snapshots(&self) -> bool {
@@ -103,7 +103,7 @@ impl Store {
     /// Publishes the results of flushes and compactions.
     pub fn refresh(&self) {
         let view = self.view.load_full();
-        let outdated = Tree::ALL.map(|tree| view.tree(tree).is_outdated(self.space(tree)));
+        let outdated = Space::ALL.map(|space| view.tree(space).is_outdated(self.keyspace(space)));
         if outdated.contains(&true) {
             self.writer().publish(outdated);
         }
@@ -142,54 +142,56 @@ pub(super) struct Writer<'a> {
 
 impl Writer<'_> {
     pub fn apply(&self, batch: Batch) -> Result<(), StorageError> {
-        self.commit(batch.changes.into_iter().map(|(space, key, value)| (Tree::of(space, &key), key, value)))
+        self.commit(batch.changes.into_iter())
     }
 
     /// All changes share a sequence number; of two changes to one key, the later wins.
-    pub fn commit(&self, changes: impl Iterator<Item = (Tree, Bytes, Option<Bytes>)>) -> Result<(), StorageError> {
-        let (store, mut is_changed) = (self.store, [false; Tree::ALL.len()]);
+    pub fn commit(&self, changes: impl Iterator<Item = (Space, Bytes, Option<Bytes>)>) -> Result<(), StorageError> {
+        let (store, mut is_changed) = (self.store, [false; Space::ALL.len()]);
         let (mut batch, view) = (store.database.batch(), store.view.load());
-        let mut ends_with_removal = [false; Tree::ALL.len()];
+        let mut ends_with_removal = [false; Space::ALL.len()];
         let mut fingerprint = None;
-        changes.for_each(|(tree, key, value)| {
+        changes.for_each(|(space, key, value)| {
             fingerprint.get_or_insert_with(|| Fingerprint::new(&key, value.as_ref().map_or(0, Bytes::len)));
-            ends_with_removal[tree as usize] = value.is_none();
-            is_changed[tree as usize] = true;
-            view.tree(tree).note_write(&key, store.memtables.typical_bytes);
+            ends_with_removal[space as usize] = value.is_none();
+            is_changed[space as usize] = true;
+            view.tree(space).note_write(&key, store.memtables.typical_bytes);
             match value {
-                Some(value) => batch.insert(store.space(tree), key, value),
-                None => batch.remove(store.space(tree), key),
+                Some(value) => batch.insert(store.keyspace(space), key, value),
+                None => batch.remove(store.keyspace(space), key),
             }
         });
-        for tree in Tree::ALL {
-            if ends_with_removal[tree as usize] && watermark::follows_removals(view.tree(tree)) {
-                batch.insert(store.space(tree), Bytes::from_static(watermark::KEY), Bytes::new());
+        for space in Space::ALL {
+            if ends_with_removal[space as usize] && watermark::follows_removals(view.tree(space)) {
+                batch.insert(store.keyspace(space), Bytes::from_static(watermark::KEY), Bytes::new());
             }
         }
         let start = store.database.seqno();
         batch.commit().map_err(|error| store.write_failed(error))?;
-        let changed = Tree::ALL.into_iter().filter(|tree| is_changed[*tree as usize]);
-        let changed = changed.map(|tree| (store.space(tree), view.tree(tree)));
+        let changed = Space::ALL.into_iter().filter(|space| is_changed[*space as usize]);
+        let changed = changed.map(|space| (store.keyspace(space), view.tree(space)));
         let seqnos = start..store.database.seqno();
         store.ledger.on_commit(changed, KnownBatch { seqnos, fingerprint: fingerprint.unwrap_or_default() });
-        let is_rotated = |tree: Tree| is_changed[tree as usize] && view.tree(tree).lacks_memtable(store.space(tree));
-        let rotated = Tree::ALL.map(is_rotated);
+        let is_rotated =
+            |space: Space| is_changed[space as usize] && view.tree(space).lacks_memtable(store.keyspace(space));
+        let rotated = Space::ALL.map(is_rotated);
         match rotated.contains(&true) {
             true => self.publish(rotated),
             false => view.seqno.store(store.database.seqno(), Ordering::Release),
         }
         let full = store.memtables.due_for_flush(&store.view.load());
-        full.map_or(Ok(()), |tree| self.flush(tree))
+        full.map_or(Ok(()), |space| self.flush(space))
     }
 
     /// Starts flushing the keyspace's memtable, unless it is empty.
-    pub fn flush(&self, tree: Tree) -> Result<(), StorageError> {
-        let (store, space) = (self.store, self.store.space(tree));
-        let rotate = || space.rotate_memtable().map_err(|error| store.write_failed(error));
-        store.flushers.seal(space, tree, rotate)?;
-        store.watermarks.on_flush(tree, store.view.load().tree(tree).memtables[0].get_highest_seqno());
-        store.memtables.on_flush(&store.view.load(), tree);
-        self.publish(Tree::ALL.map(|other| other == tree));
+    pub fn flush(&self, space: Space) -> Result<(), StorageError> {
+        let store = self.store;
+        let keyspace = store.keyspace(space);
+        let rotate = || keyspace.rotate_memtable().map_err(|error| store.write_failed(error));
+        store.flushers.seal(keyspace, space, rotate)?;
+        store.watermarks.on_flush(space, store.view.load().tree(space).memtables[0].get_highest_seqno());
+        store.memtables.on_flush(&store.view.load(), space);
+        self.publish(Space::ALL.map(|other| other == space));
         Ok(())
     }
 
@@ -198,24 +200,22 @@ impl Writer<'_> {
         let Some(range) = key_range(prefix, None) else { return };
         let old = self.store.view.load_full();
         let mut trees = old.trees.clone();
-        for tree in Tree::of_prefix(space, prefix) {
-            let mut view = TreeView::capture(self.store.space(tree), Some(old.tree(tree)));
-            view.add_new_range(range.clone());
-            trees[tree as usize] = Arc::new(view);
-        }
+        let mut view = TreeView::capture(self.store.keyspace(space), Some(old.tree(space)));
+        view.add_new_range(range);
+        trees[space as usize] = Arc::new(view);
         self.replace_view(trees);
     }
 
-    fn publish(&self, is_outdated: [bool; Tree::ALL.len()]) {
+    fn publish(&self, is_outdated: [bool; Space::ALL.len()]) {
         let old = self.store.view.load_full();
-        let trees = Tree::ALL.map(|tree| match is_outdated[tree as usize] {
-            true => Arc::new(TreeView::capture(self.store.space(tree), Some(old.tree(tree)))),
-            false => old.trees[tree as usize].clone(),
+        let trees = Space::ALL.map(|space| match is_outdated[space as usize] {
+            true => Arc::new(TreeView::capture(self.store.keyspace(space), Some(old.tree(space)))),
+            false => old.trees[space as usize].clone(),
         });
         self.replace_view(trees);
     }
 
-    fn replace_view(&self, trees: [Arc<TreeView>; Tree::ALL.len()]) {
+    fn replace_view(&self, trees: [Arc<TreeView>; Space::ALL.len()]) {
         let seqno = self.store.database.seqno().into();
         let old = self.store.view.swap(Arc::new(View { trees, seqno }));
         lock(&self.store.retired).push(old);

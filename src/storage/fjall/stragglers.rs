@@ -6,9 +6,10 @@
 
 use bytes::Bytes;
 
-use super::layout::Tree;
 use super::store::Store;
+use super::table_reader::ReadMode;
 use super::throttle::YOUNG_RUNS_MAX;
+use crate::Space;
 use crate::StorageError;
 
 /// More journals than this exist only if one is held back.
@@ -19,11 +20,11 @@ const UNUSED_KEY: &[u8] = b"\0";
 pub(super) fn release_journals(store: &Store) -> Result<(), StorageError> {
     let writer = store.writer();
     let view = store.view.load_full();
-    for tree in Tree::ALL {
-        let is_idle = view.tree(tree).memory_bytes() == 0 && view.tree(tree).tables.young_runs < YOUNG_RUNS_MAX;
-        if is_idle && matches!(view.newest().get_in(tree, UNUSED_KEY), Ok(None)) {
-            writer.commit(std::iter::once((tree, Bytes::from_static(UNUSED_KEY), None)))?;
-            writer.flush(tree)?;
+    for space in Space::ALL {
+        let is_idle = view.tree(space).memory_bytes() == 0 && view.tree(space).tables.young_runs < YOUNG_RUNS_MAX;
+        if is_idle && matches!(view.newest().get(space, UNUSED_KEY, ReadMode::Blocking), Ok(None)) {
+            writer.commit(std::iter::once((space, Bytes::from_static(UNUSED_KEY), None)))?;
+            writer.flush(space)?;
         }
     }
     Ok(())

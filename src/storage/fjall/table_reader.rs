@@ -358,7 +358,7 @@ mod tests {
     use ::fjall::config::PinningPolicy;
     use ::fjall::{Database, KeyspaceCreateOptions};
 
-    use super::super::layout::{self, Tree};
+    use super::super::layout;
     use super::super::table_scan::{SliceRange, TableScan};
     use super::super::tests::{flush, open};
     use super::super::tree_view::TreeView;
@@ -416,12 +416,12 @@ mod tests {
         let (engine, mut batch) = (open(dir.path()), Batch::default());
         (0..=u8::MAX).for_each(|key| batch.put(Space::Objects, vec![key], vec![key; 5000]));
         engine.apply(batch).unwrap();
-        flush(&engine, Tree::Objects);
+        flush(&engine, Space::Objects);
         let file = engine
             .store
             .view
             .load()
-            .tree(Tree::Objects)
+            .tree(Space::Objects)
             .tables
             .iter()
             .next()

@@ -23,7 +23,6 @@ pub(super) fn target_bytes(tables: &Tables) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::layout::Tree;
     use super::super::tests::{flush, open, until};
     use super::*;
     use crate::{Batch, Engine, Space};
@@ -37,9 +36,9 @@ mod tests {
             let mut batch = Batch::default();
             (0..10).for_each(|key| batch.put(Space::Objects, vec![key, table], vec![0; 1 << 20]));
             engine.apply(batch).unwrap();
-            flush(&engine, Tree::Objects);
+            flush(&engine, Space::Objects);
         }
-        let tables = || engine.store.view.load().tree(Tree::Objects).tables.clone();
+        let tables = || engine.store.view.load().tree(Space::Objects).tables.clone();
         until("the tables are merged", || tables().young_runs < 2);
         let largest = tables().iter().map(|table| table.uncompressed_bytes().unwrap()).max().unwrap();
         assert!(largest < 2 * DATA_BYTES, "{largest}");

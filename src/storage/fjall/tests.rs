@@ -44,9 +44,9 @@ pub(super) fn until(what: &str, mut is_done: impl FnMut() -> bool) {
     }
 }
 
-pub(super) fn flush(engine: &FjallEngine, tree: Tree) {
-    engine.store.writer().flush(tree).unwrap();
-    until("the flush ends", || engine.store.space(tree).sealed_memtable_count() == 0);
+pub(super) fn flush(engine: &FjallEngine, space: Space) {
+    engine.store.writer().flush(space).unwrap();
+    until("the flush ends", || engine.store.keyspace(space).sealed_memtable_count() == 0);
     engine.store.refresh();
 }
 
@@ -54,7 +54,7 @@ pub(super) fn flush(engine: &FjallEngine, tree: Tree) {
 fn a_table_that_is_ahead_of_the_journal_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let journal = batches::examples::written(dir.path());
-    flush(&open(dir.path()), Tree::Meta);
+    flush(&open(dir.path()), Space::Meta);
     assert!(!open(dir.path()).has_partial_batches());
     fs::write(dir.path().join("0.jnl"), &journal[..batches::examples::heads(&journal)[2]]).unwrap();
     fs::remove_file(dir.path().join(ledger::FILE)).unwrap();
@@ -65,7 +65,7 @@ fn a_table_that_is_ahead_of_the_journal_is_reported() {
 
 /// Like recovery, this seals a memtable that no view has captured. The caller must hold the flush lock.
 fn seal_unknown_memtable(engine: &FjallEngine) {
-    let space = engine.store.space(Tree::Meta);
+    let space = engine.store.keyspace(Space::Meta);
     let writer = engine.store.writer();
     for key in ["key/1", "key/2"] {
         space.insert(key, "value").unwrap();
@@ -73,14 +73,14 @@ fn seal_unknown_memtable(engine: &FjallEngine) {
     }
     drop(writer);
     engine.store.refresh();
-    assert!(engine.read(|reader| Ok(reader.view.tree(Tree::Meta).has_unknown_memtable())).unwrap());
+    assert!(engine.read(|reader| Ok(reader.view.tree(Space::Meta).has_unknown_memtable())).unwrap());
 }
 
 #[test]
 fn a_scan_past_damage_waits_for_memtables_that_the_view_lacks() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
-    let flush_lock = engine.store.space(Tree::Meta).tree.get_flush_lock();
+    let flush_lock = engine.store.keyspace(Space::Meta).tree.get_flush_lock();
     seal_unknown_memtable(&engine);
     drop(flush_lock);
     assert_eq!(engine.scan_readable(Space::Meta, b"key/", None, 10).unwrap().entries.len(), 2);
@@ -90,7 +90,7 @@ fn a_scan_past_damage_waits_for_memtables_that_the_view_lacks() {
 fn scans_past_damage_share_one_time_limit_for_a_stuck_flush() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
-    let _flush_lock = engine.store.space(Tree::Meta).tree.get_flush_lock();
+    let _flush_lock = engine.store.keyspace(Space::Meta).tree.get_flush_lock();
     seal_unknown_memtable(&engine);
     let began = Instant::now();
     engine.recovery_flush_deadline.set(began).unwrap();
@@ -134,7 +134,7 @@ fn an_idle_engine_frees_replaced_values_even_after_a_restart() {
         engine.apply(batch).unwrap();
     };
     (0..200).for_each(|number| write(number, VALUE_BYTES));
-    engine.store.space(Tree::Objects).rotate_memtable_and_wait().unwrap();
+    engine.store.keyspace(Space::Objects).rotate_memtable_and_wait().unwrap();
     engine.note_replaced(199 * VALUE_BYTES as u64);
     (1..200).for_each(|number| write(number, 1));
     drop(engine);
@@ -186,7 +186,7 @@ fn a_failure_in_the_background_poisons() {
     let error = (0..10_000)
         .find_map(|_| {
             let applied = engine.apply(batch.clone());
-            engine.store.space(Tree::Objects).rotate_memtable().unwrap();
+            engine.store.keyspace(Space::Objects).rotate_memtable().unwrap();
             applied.err()
         })
         .unwrap();
@@ -199,15 +199,15 @@ fn a_failure_in_the_background_poisons() {
 fn a_snapshot_without_queues_does_not_keep_their_memtables() {
     let dir = tempfile::tempdir().unwrap();
     let (engine, mut batch) = (open(dir.path()), Batch::default());
-    batch.put(Space::Meta, &b"reap/1"[..], vec![1; 100_000]);
-    batch.put(Space::Meta, &b"pages/1"[..], vec![1; 1000]);
+    batch.put(Space::Queues, &b"reap/1"[..], vec![1; 100_000]);
+    batch.put(Space::Pages, &b"pages/1"[..], vec![1; 1000]);
     engine.apply(batch).unwrap();
     let (snapshot, mut batch) = (engine.snapshot_without_queues().unwrap(), Batch::default());
-    batch.remove(Space::Meta, &b"pages/1"[..]);
+    batch.remove(Space::Pages, &b"pages/1"[..]);
     engine.apply(batch).unwrap();
-    [Tree::Queues, Tree::Pages].into_iter().for_each(|tree| flush(&engine, tree));
+    [Space::Queues, Space::Pages].into_iter().for_each(|space| flush(&engine, space));
     until("only the page is kept", || (1000..100_000).contains(&engine.usage().snapshot_bytes));
-    assert_eq!(snapshot.scan(Space::Meta, b"pages/", None, 9).unwrap().len(), 1);
+    assert_eq!(snapshot.scan(Space::Pages, b"pages/", None, 9).unwrap().len(), 1);
     drop(snapshot);
     until("nothing is kept", || engine.usage().snapshot_bytes == 0);
 }

@@ -11,7 +11,6 @@ use ::fjall::SeqNo;
 use bytes::Bytes;
 use lsm_tree::Result;
 
-use super::layout::Tree;
 use super::table_reader::ReadMode;
 use super::tree_view::TreeView;
 use crate::{ScanPage, Space, key_range};
@@ -20,15 +19,15 @@ use crate::{ScanPage, Space, key_range};
 const PAGE_BYTES_DEFAULT: usize = 1 << 20;
 
 pub(super) struct View {
-    /// In the order of [`Tree::ALL`].
-    pub trees: [Arc<TreeView>; Tree::ALL.len()],
+    /// In the order of [`Space::ALL`].
+    pub trees: [Arc<TreeView>; Space::ALL.len()],
     /// The batches before this one are complete, and `trees` has them.
     pub seqno: AtomicU64,
 }
 
 impl View {
-    pub fn tree(&self, tree: Tree) -> &TreeView {
-        &self.trees[tree as usize]
+    pub fn tree(&self, space: Space) -> &TreeView {
+        &self.trees[space as usize]
     }
 
     pub fn newest(&self) -> Reader<'_> {
@@ -36,10 +35,10 @@ impl View {
         Reader { view: self, seqno, bytes_max: PAGE_BYTES_DEFAULT, skips_damage: false }
     }
 
-    /// A copy for reading only, in which `tree` is empty.
-    pub fn without(&self, tree: Tree) -> View {
+    /// A copy for reading only, in which `space` is empty.
+    pub fn without(&self, space: Space) -> View {
         let mut trees = self.trees.clone();
-        trees[tree as usize] = Arc::default();
+        trees[space as usize] = Arc::default();
         View { trees, seqno: self.newest().seqno.into() }
     }
 
@@ -62,7 +61,7 @@ impl View {
 pub(super) struct Reader<'a> {
     pub view: &'a View,
     pub seqno: SeqNo,
-    /// A keyspace's page ends with the entry that reaches this size.
+    /// A page ends with the entry that reaches this size.
     pub bytes_max: usize,
     /// See [`crate::Ranges::scan_readable`].
     pub skips_damage: bool,
@@ -70,11 +69,7 @@ pub(super) struct Reader<'a> {
 
 impl Reader<'_> {
     pub fn get(self, space: Space, key: &[u8], mode: ReadMode) -> Result<Option<Bytes>> {
-        self.view.tree(Tree::of(space, key)).get(key, self.seqno, mode)
-    }
-
-    pub fn get_in(self, tree: Tree, key: &[u8]) -> Result<Option<Bytes>> {
-        self.view.tree(tree).get(key, self.seqno, ReadMode::Blocking)
+        self.view.tree(space).get(key, self.seqno, mode)
     }
 
     /// See [`crate::Ranges::scan`].
@@ -90,31 +85,12 @@ impl Reader<'_> {
 
     /// See [`crate::Ranges::scan_page`].
     pub fn page(self, space: Space, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<ScanPage> {
-        let mut pages = Tree::of_prefix(space, prefix).map(|tree| self.page_in(tree, prefix, after, limit));
-        let first = pages.next().transpose()?.unwrap_or_default();
-        pages.try_fold(first, |merged, page| Ok(merge(merged, page?, limit)))
-    }
-
-    pub fn page_in(self, tree: Tree, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<ScanPage> {
         match key_range(prefix, after).filter(|_| limit > 0) {
             Some(range) if self.skips_damage => {
-                self.view.tree(tree).readable_page(&range, self.seqno, limit, self.bytes_max)
+                self.view.tree(space).readable_page(&range, self.seqno, limit, self.bytes_max)
             }
-            Some(range) => self.view.tree(tree).page(&range, self.seqno, limit, self.bytes_max),
+            Some(range) => self.view.tree(space).page(&range, self.seqno, limit, self.bytes_max),
             None => Ok(ScanPage::default()),
         }
     }
-}
-
-/// Merges the pages of two keyspaces, up to where both are complete.
-fn merge(a: ScanPage, b: ScanPage, limit: usize) -> ScanPage {
-    let mut next = a.next.into_iter().chain(b.next).min();
-    let entries = a.entries.into_iter().chain(b.entries);
-    let mut entries = Vec::from_iter(entries.filter(|(key, _)| next.as_ref().is_none_or(|next| key <= next)));
-    entries.sort_by(|(a, _), (b, _)| a.cmp(b));
-    if entries.len() >= limit {
-        entries.truncate(limit);
-        next = entries.last().map(|(key, _)| key.clone());
-    }
-    ScanPage { entries, next }
 }

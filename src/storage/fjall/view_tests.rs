@@ -47,8 +47,8 @@ fn a_snapshot_keeps_its_data_but_no_later_memtable() {
     write(&engine, Space::Objects, 0..100, Some(b"old"));
     let snapshot = engine.snapshot().unwrap();
     (0..300).for_each(|_| write(&engine, Space::Objects, 0..100, Some(&[7; 1000])));
-    flush(&engine, Tree::Objects);
-    let lsm = &engine.store.space(Tree::Objects).tree;
+    flush(&engine, Space::Objects);
+    let lsm = &engine.store.keyspace(Space::Objects).tree;
     until("later memtables are freed", || engine.usage().snapshot_bytes < 2 * MIB && lsm.version_free_list_len() == 0);
     let all = snapshot.scan(Space::Objects, b"", None, usize::MAX).unwrap();
     assert!(all.len() == 100 && all.iter().all(|(_, value)| value == "old"));
@@ -77,9 +77,9 @@ fn a_backlog_is_compacted_without_further_writes() {
     let engine = open_with_memory(dir.path(), 64 * MIB);
     for round in 0..2 * throttle::YOUNG_RUNS_MAX as u8 {
         write(&engine, Space::Objects, 0..100, Some(&[round]));
-        engine.store.writer().flush(Tree::Objects).unwrap();
+        engine.store.writer().flush(Space::Objects).unwrap();
     }
-    flush(&engine, Tree::Objects);
+    flush(&engine, Space::Objects);
     until("level 0 is merged", || engine.store.view.load().young_runs() < 4);
     assert_eq!(engine.usage().pressure_percent, 0);
 }
@@ -91,16 +91,16 @@ fn steps_reclaim_garbage_and_leave_other_tables_alone() {
     let pacer = CompactionPacer::new(engine.store.budget.clone());
     let mut rng = StdRng::seed_from_u64(1);
     (0..4000).for_each(|key| write(&engine, Space::Objects, [key], Some(&rng.random::<[u8; 500]>())));
-    flush(&engine, Tree::Objects);
-    let lsm = &engine.store.space(Tree::Objects).tree;
+    flush(&engine, Space::Objects);
+    let lsm = &engine.store.keyspace(Space::Objects).tree;
     lsm.major_compact(table_bytes, SeqNo::MAX).unwrap();
     let (bytes, first_new_table) = (lsm.disk_space(), lsm.next_table_id());
     // Only a large keyspace is compacted in steps, and no watermark follows its removals.
     for key in 0..2000u32 {
-        engine.store.space(Tree::Objects).remove(key.to_be_bytes()).unwrap();
+        engine.store.keyspace(Space::Objects).remove(key.to_be_bytes()).unwrap();
     }
-    flush(&engine, Tree::Objects);
-    until("the steps end", || stepwise::compact_in_steps(&engine.store, &pacer, Tree::Objects, table_bytes));
+    flush(&engine, Space::Objects);
+    until("the steps end", || stepwise::compact_in_steps(&engine.store, &pacer, Space::Objects, table_bytes));
     assert!(lsm.disk_space() < bytes * 6 / 10, "{} of {bytes} bytes are left", lsm.disk_space());
     assert!(lsm.current_version().iter_tables().any(|table| table.id() < first_new_table));
     assert_eq!(engine.scan(Space::Objects, b"", None, usize::MAX).unwrap().len(), 2000);
@@ -122,14 +122,16 @@ fn random_changes_match_a_map_across_flushes_and_restarts() {
                     Some(value) => model.insert(key.clone(), value),
                     None => model.remove(&key),
                 };
-                batch.changes.push((Space::Meta, key, value));
+                batch.changes.push((Space::of(&key), key, value));
             }
             engine.apply(batch).unwrap();
-            assert_eq!(engine.get(Space::Meta, &probe).unwrap().as_ref(), model.get(&probe));
+            let space = Space::of(&probe);
+            assert_eq!(engine.get(space, &probe).unwrap().as_ref(), model.get(&probe));
             let prefix = &probe[..rng.random_range(0..probe.len())];
-            let expected = model.iter().filter(|(key, _)| key.starts_with(prefix) && **key > probe).take(20);
+            let expected = model.iter().filter(|(key, _)| key.starts_with(prefix) && **key > probe);
+            let expected = expected.filter(|(key, _)| Space::of(key) == space).take(20);
             let expected = Vec::from_iter(expected.map(|(key, value)| (key.clone(), value.clone())));
-            assert_eq!(engine.scan(Space::Meta, prefix, Some(&probe), 20).unwrap(), expected);
+            assert_eq!(engine.scan(space, prefix, Some(&probe), 20).unwrap(), expected);
         }
     }
 }
@@ -141,7 +143,7 @@ fn a_long_scan_bypasses_the_block_cache() {
         let engine = FjallEngine::open(dir.path(), &Settings::default()).unwrap();
         let keys = 8 * MIB as usize / value_bytes;
         write(&engine, Space::Objects, 0..keys as u32, Some(&vec![1; value_bytes]));
-        flush(&engine, Tree::Objects);
+        flush(&engine, Space::Objects);
         for source in [&*engine.snapshot().unwrap(), &engine] {
             let page = |after: Option<&[u8]>| source.scan_page(Space::Objects, b"", after, 64).unwrap();
             let pages = std::iter::successors(Some(page(None)), |last| Some(page(Some(last.next.as_ref()?))));
@@ -157,7 +159,7 @@ fn the_first_block_of_a_repeated_scan_is_cached() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open_with_memory(dir.path(), 64 * MIB);
     write(&engine, Space::Objects, 0..10, Some(&[1; 100_000]));
-    flush(&engine, Tree::Objects);
+    flush(&engine, Space::Objects);
     (0..20).for_each(|_| assert_eq!(engine.scan(Space::Objects, b"", None, 5).unwrap().len(), 5));
     assert_eq!(engine.usage().block_cache_bytes / 100_000, 1);
 }
@@ -171,7 +173,7 @@ fn large_values_end_a_page_and_are_not_prefetched() {
     write(&engine, Space::Objects, [0, 3], Some(b"small"));
     write(&engine, Space::Objects, [1], Some(&vec![0; MIB as usize]));
     write(&engine, Space::Objects, [2], Some(&incompressible));
-    flush(&engine, Tree::Objects);
+    flush(&engine, Space::Objects);
 
     let prefetched = [1u32, 2, 3].map(|key| engine.prefetch(Space::Objects, &key.to_be_bytes(), true).unwrap());
     assert_eq!(prefetched, [Prefetched::TooLarge, Prefetched::TooLarge, Prefetched::Value(Some("small".into()))]);
@@ -183,7 +185,7 @@ fn large_values_end_a_page_and_are_not_prefetched() {
     let snapshot = engine.snapshot().unwrap();
     write(&engine, Space::Objects, [1], Some(&incompressible));
     write(&engine, Space::Objects, [2], None);
-    flush(&engine, Tree::Objects);
+    flush(&engine, Space::Objects);
     let values = |source: &dyn Ranges| {
         Vec::from_iter(source.scan(Space::Objects, b"", None, 100).unwrap().into_iter().map(|(_, value)| value))
     };

@@ -17,10 +17,10 @@ use ::fjall::{AbstractTree, SeqNo};
 use bytes::Bytes;
 
 use super::compactors::TABLE_BYTES;
-use super::layout::Tree;
 use super::store::Store;
 use super::throttle::YOUNG_RUNS_HIGH;
 use super::tree_view::TreeView;
+use crate::Space;
 use crate::StorageError;
 
 /// Its value is empty, and scans skip it.
@@ -29,11 +29,11 @@ const SMALL_BYTES_MAX: u64 = 8 * TABLE_BYTES;
 
 /// For each keyspace, the highest sequence number whose flush has begun.
 #[derive(Default)]
-pub(super) struct Watermarks([AtomicU64; Tree::ALL.len()]);
+pub(super) struct Watermarks([AtomicU64; Space::ALL.len()]);
 
 impl Watermarks {
-    pub fn on_flush(&self, tree: Tree, highest: Option<SeqNo>) {
-        self.0[tree as usize].fetch_max(highest.unwrap_or(0), Relaxed);
+    pub fn on_flush(&self, space: Space, highest: Option<SeqNo>) {
+        self.0[space as usize].fetch_max(highest.unwrap_or(0), Relaxed);
     }
 }
 
@@ -43,14 +43,14 @@ pub(super) fn follows_removals(tree: &TreeView) -> bool {
 
 /// Flushes [`KEY`] in the keyspaces whose tables show less than what has been flushed.
 pub(super) fn restore(store: &Store) -> Result<(), StorageError> {
-    for tree in Tree::ALL {
-        let flushed = store.watermarks.0[tree as usize].load(Relaxed);
-        let lsm = &store.space(tree).tree;
+    for space in Space::ALL {
+        let flushed = store.watermarks.0[space as usize].load(Relaxed);
+        let lsm = &store.keyspace(space).tree;
         let may_flush = lsm.sealed_memtable_count() == 0 && lsm.l0_run_count() < YOUNG_RUNS_HIGH;
         if may_flush && lsm.get_highest_persisted_seqno().unwrap_or(0) < flushed {
             let writer = store.writer();
-            writer.commit(std::iter::once((tree, Bytes::from_static(KEY), Some(Bytes::new()))))?;
-            writer.flush(tree)?;
+            writer.commit(std::iter::once((space, Bytes::from_static(KEY), Some(Bytes::new()))))?;
+            writer.flush(space)?;
         }
     }
     Ok(())
@@ -66,20 +66,20 @@ mod tests {
     fn a_restart_does_not_replay_values_that_a_compaction_has_dropped() {
         const MEMTABLE_BYTES: u64 = 64 << 20;
         let keys = [
-            (Tree::Objects, Space::Objects, "key"),
-            (Tree::Hints, Space::Hints, "key"),
-            (Tree::Pages, Space::Meta, "pages/1"),
-            (Tree::Records, Space::Meta, "groups/1234567812345678d1"),
-            (Tree::Queues, Space::Meta, "groups/1234567812345678l1"),
+            (Space::Objects, "key"),
+            (Space::Hints, "key"),
+            (Space::Pages, "pages/1"),
+            (Space::Records, "groups/1234567812345678d1"),
+            (Space::Queues, "groups/1234567812345678l1"),
         ];
         let dir = tempfile::tempdir().unwrap();
         let engine = open_with_memory(dir.path(), MEMTABLE_BYTES);
-        for (tree, space, key) in keys {
+        for (space, key) in keys {
             for value in [Some(vec![0; 1 << 20].into()), None] {
                 engine.apply(Batch { changes: vec![(space, key.into(), value)] }).unwrap();
             }
-            flush(&engine, tree);
-            engine.store.space(tree).tree.major_compact(u64::MAX, SeqNo::MAX).unwrap();
+            flush(&engine, space);
+            engine.store.keyspace(space).tree.major_compact(u64::MAX, SeqNo::MAX).unwrap();
         }
         drop(engine);
 
@@ -92,12 +92,12 @@ mod tests {
     fn a_sequence_number_that_has_fallen_is_restored() {
         let dir = tempfile::tempdir().unwrap();
         let engine = open_with_memory(dir.path(), 64 << 20);
-        let space = engine.store.space(Tree::Objects);
+        let space = engine.store.keyspace(Space::Objects);
         // As in a large keyspace, no watermark follows the removal.
         space.insert("key", "value").unwrap();
         space.remove("key").unwrap();
         let removal = space.tree.get_highest_seqno();
-        flush(&engine, Tree::Objects);
+        flush(&engine, Space::Objects);
         space.tree.major_compact(u64::MAX, SeqNo::MAX).unwrap();
         until("the watermark is flushed", || space.tree.get_highest_persisted_seqno() > removal);
     }

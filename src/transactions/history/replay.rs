@@ -19,7 +19,7 @@ use crate::backup::{LostKeys, ObjectReader};
 use crate::message::decode;
 use crate::raft::replay::{CHANGE_OVERHEAD_BYTES, MissingBase, Replayer};
 use crate::raft::snapshot::Snapshot;
-use crate::raft::storage::Area;
+use crate::raft::storage::{Area, DATA, PREFIX};
 use crate::raft::types::Checkpoint;
 use crate::state::{Batch, Header, SKEW_MS_MAX, describe_damage, keys, strings};
 
@@ -64,7 +64,9 @@ pub struct Replay {
 impl Replay {
     /// Each replay in an engine needs another `number`.
     pub fn new(engine: Arc<dyn Engine>, number: u64, target: Target) -> Replay {
-        let replayer = Replayer::new(Header::default(), number.to_be_bytes().into(), MissingBase::Fail);
+        // That of a group with this number, so that the keys belong in their space.
+        let prefix = [PREFIX, &number.to_be_bytes(), &0u64.to_be_bytes(), &[DATA]].concat();
+        let replayer = Replayer::new(Header::default(), prefix, MissingBase::Fail);
         Replay { engine, target, replayer, flushing: None }
     }
 
@@ -144,7 +146,7 @@ impl Replay {
         let mut bytes = 0;
         for (key, value) in pairs {
             let stored = (!value.is_empty()).then(|| Bytes::copy_from_slice(value));
-            batch.changes.push((Space::Meta, [&self.replayer.prefix, key].concat().into(), stored));
+            batch.changes.push((Space::Records, [&self.replayer.prefix, key].concat().into(), stored));
             bytes += CHANGE_OVERHEAD_BYTES + key.len() + value.len();
             if bytes >= WRITE_BYTES_MAX {
                 self.engine.apply(std::mem::take(&mut batch))?;

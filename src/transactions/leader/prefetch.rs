@@ -87,9 +87,9 @@ impl Reader {
         let Machine { storage, layers, .. } = &*self.machine;
         let checkpoints = layers.lock().checkpoints();
         let stored = storage.area(self.machine.area()).key(key);
-        let found = match may_try_inline.then(|| storage.engine().prefetch(Space::Meta, &stored, false)).flatten() {
+        let found = match may_try_inline.then(|| storage.engine().prefetch(Space::Records, &stored, false)).flatten() {
             Some(found) => found,
-            None => storage.host.node().env.workers().prefetch(storage.engine(), Space::Meta, stored.into()).await?,
+            None => storage.host.node().env.workers().prefetch(storage.engine(), Space::Records, stored.into()).await?,
         };
         let Prefetched::Value(value) = found else { return None };
         layers.lock().cache_prefetched(self.term, checkpoints, key, value.as_deref().unwrap_or_default());

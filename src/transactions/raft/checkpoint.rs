@@ -172,9 +172,9 @@ impl Machine {
                 let key = entry.key();
                 let stored = (!entry.value().is_empty()).then(|| entry.shared_value());
                 if let Some(mirror) = &mirror {
-                    batch.changes.push((Space::Meta, mirror.key(key).into(), stored.clone()));
+                    batch.changes.push((Space::Records, mirror.key(key).into(), stored.clone()));
                 }
-                batch.changes.push((Space::Meta, area.key(key).into(), stored));
+                batch.changes.push((Space::Records, area.key(key).into(), stored));
                 count += 1;
                 written += entry.value().len();
             }
@@ -208,7 +208,7 @@ impl Machine {
         loop {
             let (engine, prefix) = (storage.engine().clone(), storage.key(&[DATA]));
             let next_area = move || {
-                let (key, _) = engine.scan(Space::Meta, &prefix, Some(&after), 1).ok()?.pop()?;
+                let (key, _) = engine.scan(Space::Records, &prefix, Some(&after), 1).ok()?.pop()?;
                 key[prefix.len()..].first_chunk().copied().map(u64::from_be_bytes)
             };
             let Some(area) = storage.host.background(next_area).await else { return Ok(()) };

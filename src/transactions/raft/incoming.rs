@@ -32,7 +32,8 @@ pub(super) async fn receive(machine: &Machine, area: u64, number: u64, pairs: Pa
         return None;
     }
     let stored = machine.storage.area(area);
-    let changes = pairs.into_iter().map(|(key, value)| (Space::Meta, stored.key(&key).into(), Some(value))).collect();
+    let changes =
+        pairs.into_iter().map(|(key, value)| (Space::Records, stored.key(&key).into(), Some(value))).collect();
     let mut batch = Batch { changes };
     if number == 0 {
         machine.storage.put(&mut batch, &numbered(DATA, area), &());

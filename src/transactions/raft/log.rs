@@ -231,7 +231,7 @@ impl Log {
         let (mut state, mut batch) = (lock(&self.state), Batch::default());
         state.tail.retain(|entry| !indexes.contains(&entry.log_id.index));
         (state.bounds, state.tail_bytes) = (bounds, state.tail.iter().map(weight).sum());
-        indexes.for_each(|index| batch.remove(Space::Meta, self.storage.key(&numbered(LOG, index))));
+        indexes.for_each(|index| batch.remove(Space::Queues, self.storage.key(&numbered(LOG, index))));
         self.storage.put(&mut batch, BOUNDS, &bounds);
         batch
     }

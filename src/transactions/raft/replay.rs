@@ -82,7 +82,7 @@ impl Replayer {
             return Ok(value);
         }
         // After a gap in the batches, the stored version can be the later one. The delta's hash makes it safe to try.
-        let base = stored.lookup(Space::Meta, &[&self.prefix, key].concat()).map_err(page_error)?;
+        let base = stored.lookup(Space::Records, &[&self.prefix, key].concat()).map_err(page_error)?;
         base.and_then(|base| apply_delta(&base, delta)).ok_or(PageError::Missing)
     }
 
@@ -194,6 +194,8 @@ mod tests {
     use super::*;
     use crate::state::BatchId;
 
+    const MAP: &str = "groups/1234567812345678d";
+
     /// `whole` has keys with their values. `deltas` has keys with the base that each needs, which it doubles.
     fn batch(whole: &[(&str, &str)], deltas: &[(&str, &str)]) -> Batch {
         let mut changes = BytesMut::new();
@@ -219,11 +221,11 @@ mod tests {
     fn replay(missing_base: MissingBase, batches: &[Batch]) -> PageResult<String> {
         let engine = MemoryDisk::new().open();
         let mut stored = kv_storage::Batch::default();
-        for (key, value) in [("map/a", "1"), ("map/b", "2"), ("map/c", "3")] {
-            stored.put(Space::Meta, Bytes::from(key), Bytes::from(value));
+        for (key, value) in [("a", "1"), ("b", "2"), ("c", "3")] {
+            stored.put(Space::Records, format!("{MAP}{key}"), Bytes::from(value));
         }
         engine.apply(stored).unwrap();
-        let mut replayer = Replayer::new(Header::default(), b"map/".into(), missing_base);
+        let mut replayer = Replayer::new(Header::default(), MAP.into(), missing_base);
         for batch in batches {
             replayer.apply(&engine, batch)?;
         }

@@ -63,7 +63,7 @@ impl Rewrite {
         let area = self.machine.storage.area(self.to);
         let mut batch = Batch::default();
         for (key, value) in pairs.into_iter().filter(|(key, _)| !written.contains(key)) {
-            batch.put(Space::Meta, area.key(&key), value);
+            batch.put(Space::Records, area.key(&key), value);
         }
         if batch.changes.is_empty() { Ok(()) } else { self.machine.storage.write_bulk(batch).await }
     }

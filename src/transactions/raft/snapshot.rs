@@ -136,7 +136,7 @@ fn find_map(storage: &Storage, ranges: &dyn Ranges) -> Result<Option<Checkpoint>
     let mut latest = None;
     let mut after = None;
     loop {
-        let page = readable::scan(ranges, Space::Meta, &prefix, after.as_deref(), 1)?;
+        let page = readable::scan(ranges, Space::Records, &prefix, after.as_deref(), 1)?;
         after = page.entries.first().map(|(key, _)| key.clone()).or(page.next);
         let Some(key) = after.clone() else { break };
         let Some(mut numbers) = key.get(prefix.len()..prefix.len() + 2 * size_of::<u64>()) else { continue };

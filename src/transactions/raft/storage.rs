@@ -1,4 +1,4 @@
-//! A group's records in the storage engine. They are in [`Space::Meta`], under `groups/`, the group's ID and the
+//! A group's records in the storage engine. They are in [`SPACES`], under `groups/`, the group's ID and the
 //! replica's incarnation. A rebuilt replica thus never meets what could not be removed of a damaged one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,6 +23,8 @@ use crate::message::decode;
 use crate::state::{Checkpointed, Page, Pairs, SCAN_BYTES_MAX, describe_damage};
 
 pub const PREFIX: &[u8] = b"groups/";
+/// The keys of kind [`DATA`] are in the second. A removal goes in this order, so it begins with the [`BOUNDS`].
+pub const SPACES: [Space; 2] = [Space::Queues, Space::Records];
 /// Followed by a group's ID. It is apart from the rest, so that the groups on a disk can be listed.
 const IDENTITIES: &[u8] = b"group-identities/";
 
@@ -154,7 +156,7 @@ impl Storage {
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
-        self.engine().get(Space::Meta, key).map_err(|error| {
+        self.engine().get(Space::of(key), key).map_err(|error| {
             if !matches!(error, StorageError::Corrupt { .. }) {
                 self.note_read_error();
             }
@@ -167,7 +169,8 @@ impl Storage {
     }
 
     pub fn put(&self, batch: &mut Batch, key: &[u8], value: &impl Serialize) {
-        batch.put(Space::Meta, self.key(key), seal(value));
+        let key = self.key(key);
+        batch.put(Space::of(&key), key, seal(value));
     }
 
     /// Writes a batch durably, and waits for as long as the disk is full. Fails once the storage is closed.
@@ -291,29 +294,36 @@ impl Storage {
 
     /// The area must never have been used. It then stays readable between the keys of a damaged block.
     pub fn note_new_area(&self, area: u64) {
-        self.engine().note_new_prefix(Space::Meta, &self.area(area).prefix);
+        self.engine().note_new_prefix(Space::Records, &self.area(area).prefix);
     }
 
     /// Removes the keys that start with `prefix` and are less than `end`. Skips damaged keys, and retries after any
     /// other read error.
     pub async fn remove_range(&self, prefix: Vec<u8>, end: Option<Vec<u8>>) -> Result<(), String> {
+        for space in SPACES.into_iter().filter(|space| space.may_have(&prefix)) {
+            self.remove_range_in(space, &prefix, end.as_deref()).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_range_in(&self, space: Space, prefix: &[u8], end: Option<&[u8]>) -> Result<(), String> {
         let mut next = Some(Bytes::new());
         while next.is_some() {
             let engine = self.engine().clone();
-            let prefix = prefix.clone();
-            let end = end.clone();
+            let prefix = prefix.to_vec();
+            let end = end.map(<[u8]>::to_vec);
             let mut cursor = next.clone();
             let collect = move || {
                 let mut batch = Batch::default();
                 let mut bytes = 0;
                 while let Some(after) = cursor.take_if(|_| batch.changes.len() < REMOVALS_MAX) {
                     let limit = REMOVALS_MAX - batch.changes.len();
-                    let page = readable::scan(&*engine, Space::Meta, &prefix, Some(&after), limit).ok()?;
+                    let page = readable::scan(&*engine, space, &prefix, Some(&after), limit).ok()?;
                     let is_in_range = |key: &Bytes| end.as_ref().is_none_or(|end| key < end);
                     cursor = page.next.filter(is_in_range);
                     for (key, value) in page.entries.iter().filter(|(key, _)| is_in_range(key)) {
                         bytes += key.len() + value.len();
-                        batch.remove(Space::Meta, Bytes::copy_from_slice(key));
+                        batch.remove(space, Bytes::copy_from_slice(key));
                     }
                 }
                 Some((batch, bytes, cursor))
@@ -370,7 +380,7 @@ impl<R: std::ops::Deref<Target: Ranges>> Area<R> {
     /// See [`Checkpointed::scan`].
     fn page(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Page> {
         let page =
-            self.ranges.scan_bytes(Space::Meta, &self.key(prefix), Some(&self.key(after)), (limit, SCAN_BYTES_MAX));
+            self.ranges.scan_bytes(Space::Records, &self.key(prefix), Some(&self.key(after)), (limit, SCAN_BYTES_MAX));
         let mut page = page.map_err(page_error)?;
         for key in page.entries.iter_mut().map(|(key, _)| key).chain(&mut page.next) {
             key.advance(self.prefix.len());
@@ -391,7 +401,8 @@ impl<R: std::ops::Deref<Target: Ranges>> Area<R> {
         let mut pairs = vec![];
         let mut next = Some(Bytes::from(self.key(after)));
         while next.is_some() && pairs.len() < limit && bytes_max > 0 {
-            let page = self.ranges.scan_bytes(Space::Meta, &prefix, next.as_deref(), (limit - pairs.len(), bytes_max));
+            let page =
+                self.ranges.scan_bytes(Space::Records, &prefix, next.as_deref(), (limit - pairs.len(), bytes_max));
             let page = page.map_err(page_error)?;
             next = page.next;
             pairs.extend(page.entries.into_iter().map(|(mut key, value)| {
@@ -409,11 +420,11 @@ impl Checkpointed for Area<Arc<dyn Engine>> {
         let key = self.key(key);
         // A read that may wait caches its whole block, which evicts the filters and indexes of a large bucket.
         if !allowance::is_limited()
-            && let Some(value) = self.ranges.try_get(Space::Meta, &key)
+            && let Some(value) = self.ranges.try_get(Space::Records, &key)
         {
             return Ok(value);
         }
-        get_within_allowance(&*self.ranges, &key)?.map_err(page_error)
+        get_within_allowance(&*self.ranges, Space::Records, &key)?.map_err(page_error)
     }
 
     fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Page> {
@@ -432,7 +443,7 @@ impl Checkpointed for Area<Arc<dyn Engine>> {
 
 impl Checkpointed for Area<Box<dyn Ranges>> {
     fn get(&self, key: &[u8]) -> PageResult<Option<Bytes>> {
-        self.ranges.lookup(Space::Meta, &self.key(key)).map_err(page_error)
+        self.ranges.lookup(Space::Records, &self.key(key)).map_err(page_error)
     }
 
     fn scan(&self, prefix: &[u8], after: &[u8], limit: usize) -> PageResult<Page> {

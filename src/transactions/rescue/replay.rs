@@ -118,7 +118,7 @@ impl StoredReplica<'_> {
 
     /// `None` if the record is missing or damaged.
     fn read<T: DeserializeOwned>(&self, from: &DamagedDatabase, key: &[u8]) -> PageResult<Option<T>> {
-        Ok(from.lookup(Space::Meta, &self.key(key)).map_err(page_error)?.and_then(|sealed| unseal(&sealed).ok()))
+        Ok(from.lookup(Space::Queues, &self.key(key)).map_err(page_error)?.and_then(|sealed| unseal(&sealed).ok()))
     }
 
     /// The readable batches from an index on, and the index after the last readable entry.
@@ -128,7 +128,7 @@ impl StoredReplica<'_> {
         let mut after = next_index.checked_sub(1).map(|index| Bytes::from(self.key(&numbered(LOG, index))));
         loop {
             let page =
-                from.scan_page(Space::Meta, &self.key(&[LOG]), after.as_deref(), SCAN_STEP).map_err(page_error)?;
+                from.scan_page(Space::Queues, &self.key(&[LOG]), after.as_deref(), SCAN_STEP).map_err(page_error)?;
             for entry in page.entries.iter().filter_map(|(_, sealed)| unseal::<Entry>(sealed).ok()) {
                 let index = entry.log_id.index;
                 is_contiguous &= index == next_index;
@@ -187,7 +187,7 @@ impl StoredReplica<'_> {
         let header = snapshot.checkpoint.header;
         let Census { keys, digest, .. } = census(&snapshot.map, header.namespace)?;
         let bounds: Option<Bounds> = self.read(self.database, BOUNDS)?;
-        let is_end_known = self.database.is_current(Space::Meta, &self.key(BOUNDS)).map_err(page_error)?;
+        let is_end_known = self.database.is_current(Space::Queues, &self.key(BOUNDS)).map_err(page_error)?;
         let doubt = if header.batch == BatchId::default() && keys > 0 {
             Some(format!("its checkpoint is unreadable, so its {keys} readable keys cannot be verified"))
         } else if keys != header.totals.keys {

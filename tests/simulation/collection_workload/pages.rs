@@ -21,7 +21,7 @@ const PREFIX: &[u8] = b"pages/";
 pub fn audit(store: StoreId, engine: &dyn Ranges, recorder: &Recorder) {
     let report = |problem| recorder.record(What::Collections(Event::BadPages { store, problem }));
     let scan = |space, prefix: &[u8]| engine.scan(space, prefix, None, usize::MAX).expect("an open engine");
-    let unused: RefCell<BTreeMap<Bytes, Bytes>> = RefCell::new(scan(Space::Meta, PREFIX).into_iter().collect());
+    let unused: RefCell<BTreeMap<Bytes, Bytes>> = RefCell::new(scan(Space::Pages, PREFIX).into_iter().collect());
     for (stored, record) in scan(Space::Objects, &[]) {
         let (_, key) = Key::from_stored(&stored).expect("a stored key");
         let Ok(record) = Record::decode(&record) else {

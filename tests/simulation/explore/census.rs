@@ -20,7 +20,6 @@ use kv_storage::{Ranges, Space};
 use kv_test_support::lock::lock;
 
 use super::durability::values_in;
-use crate::damage::Keyspace;
 use crate::home::{Copy, Drive};
 use crate::machine::Machine;
 use crate::nemesis::Kind;
@@ -70,10 +69,10 @@ impl Contents {
                 if group.zip(serving).is_some_and(|(group, serving)| !serving.contains(&group)) {
                     continue;
                 }
-                if Keyspace::of(space, &key) == Keyspace::Records {
+                if space == Space::Records {
                     // These are the chunks of a snapshot that was never installed, or the log has them too.
                     let checkpoint = [&key[..REPLICA_PREFIX_BYTES], b"c"].concat();
-                    if durable.scan(space, &checkpoint, None, 1).expect("a snapshot is readable").is_empty() {
+                    if durable.scan(Space::Queues, &checkpoint, None, 1).expect("a snapshot is readable").is_empty() {
                         continue;
                     }
                     self.checkpointed.extend(values_in(&value));

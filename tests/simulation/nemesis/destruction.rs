@@ -4,23 +4,23 @@ use std::cmp::Reverse;
 use std::fmt;
 
 use kv_checkers::history::{Fault, What};
+use kv_storage::Space;
 use kv_test_support::lock::lock;
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::{Ending, Nemesis, VOTERS};
 use crate::cluster::SimCluster;
-use crate::damage::Keyspace;
 use crate::home::Copy;
 
 /// With their weights. Most blocks of a real store hold values.
-const KEYSPACES: [(Keyspace, u32); 6] = [
-    (Keyspace::Objects, 5),
-    (Keyspace::Records, 12),
-    (Keyspace::Queues, 2),
-    (Keyspace::Pages, 1),
-    (Keyspace::Hints, 1),
-    (Keyspace::Meta, 1),
+const SPACES: [(Space, u32); 6] = [
+    (Space::Objects, 5),
+    (Space::Records, 12),
+    (Space::Queues, 2),
+    (Space::Pages, 1),
+    (Space::Hints, 1),
+    (Space::Meta, 1),
 ];
 
 /// Volume snapshots that are taken in turn, and restored together.
@@ -53,13 +53,13 @@ impl fmt::Debug for Snapshots {
 
 impl Nemesis {
     pub(super) fn add_bad_blocks(&mut self, cluster: &SimCluster) -> Option<Ending> {
-        let (keyspace, _) = *KEYSPACES.choose_weighted(&mut self.rng, |(_, weight)| *weight).ok()?;
+        let (space, _) = *SPACES.choose_weighted(&mut self.rng, |(_, weight)| *weight).ok()?;
         let mut is_injected = false;
         for node in self.targets(cluster) {
             let drive = &cluster.nodes[node].machine.drive;
-            let damage = || lock(&drive.damage).add_bad_block(drive.disk(), keyspace, &mut self.rng);
+            let damage = || lock(&drive.damage).add_bad_block(drive.disk(), space, &mut self.rng);
             if let Some(keys) = cluster.census.destroy(&[node], damage) {
-                self.record_loss(cluster, node, Fault::BadBlock, &format!("cannot read {keyspace:?} {keys:?}"));
+                self.record_loss(cluster, node, Fault::BadBlock, &format!("cannot read {space:?} {keys:?}"));
                 is_injected = true;
             }
         }

@@ -71,7 +71,7 @@ impl Cursor {
             (u64::BITS - (self.since_ms ^ until_ms).leading_zeros()).max(WINDOW_BITS_MIN).next_multiple_of(8);
         let start = [&queue::of(partition)[..], &self.since_ms.to_be_bytes()].concat();
         let window = &start[..start.len() - open_bits as usize / 8];
-        let found = engine.scan_page(Space::Meta, window, Some(self.after.as_deref().unwrap_or(&start)), CHUNK)?;
+        let found = engine.scan_page(Space::Queues, window, Some(self.after.as_deref().unwrap_or(&start)), CHUNK)?;
         let window_end_ms = until_ms | (u64::MAX >> (u64::BITS - open_bits));
         let (mut entries, mut next) = (vec![], Cursor::at(window_end_ms.saturating_add(1)));
         if let Some(last) = found.next {
@@ -276,7 +276,7 @@ mod tests {
         let (engine, mut batch) = (MemoryDisk::new().open(), Batch::default());
         for (partition, number) in (0..3).flat_map(|partition| (0..900).map(move |number| (partition, number))) {
             let (key, value) = entry(Partition(partition), number).encode();
-            batch.put(Space::Meta, key, value);
+            batch.put(Space::Queues, key, value);
         }
         engine.apply(batch).unwrap();
         let expiring = Vec::from_iter((0..900).map(|number| entry(PARTITION, number)).filter(|entry| entry.expires));

@@ -100,7 +100,7 @@ impl PageWriter {
         for (slot, page) in &pages {
             keys.put_slice(&prefix);
             keys.put_u64(*slot);
-            turn.batch.changes.push((Space::Meta, keys.split().freeze(), page.clone()));
+            turn.batch.changes.push((Space::Pages, keys.split().freeze(), page.clone()));
         }
         self.store.stage(turn.ticket, prefix.clone(), pages);
         self.staged.push_back((turn.ticket, prefix));

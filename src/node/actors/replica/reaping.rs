@@ -52,7 +52,7 @@ pub(crate) fn begin_counting(
 
 /// Returns the position of the next page.
 fn count_page(queue: &dyn Ranges, after: Option<Bytes>, stats: &Stats) -> Result<Option<Bytes>, StorageError> {
-    let page = readable::scan(queue, Space::Meta, queue::all(), after.as_deref(), SCAN)?;
+    let page = readable::scan(queue, Space::Queues, queue::all(), after.as_deref(), SCAN)?;
     let entries = page.entries.iter().filter_map(|(key, value)| queue::Entry::decode(key, value));
     entries.for_each(|entry| stats.shift(reap_gauge(&entry), 1));
     Ok(page.next)

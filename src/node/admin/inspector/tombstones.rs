@@ -41,10 +41,11 @@ async fn count(parts: Arc<InspectorParts>, bucket: Option<Bytes>, reaping: ReapR
     };
     let (now_ms, mut after) = (parts.env.wall_ms(), None);
     loop {
-        let page = parts.engine.scan_page(Space::Meta, queue::all(), after.as_deref(), SCAN).unwrap_or_else(|error| {
-            log::error!("cannot read the tombstone queue: {error}");
-            Default::default()
-        });
+        let page =
+            parts.engine.scan_page(Space::Queues, queue::all(), after.as_deref(), SCAN).unwrap_or_else(|error| {
+                log::error!("cannot read the tombstone queue: {error}");
+                Default::default()
+            });
         let entries = page.entries.iter().filter_map(|(key, value)| Entry::decode(key, value));
         entries.for_each(|entry| add(&mut report, &entry, now_ms));
         after = page.next;

@@ -35,7 +35,7 @@ pub(super) fn queued(
     after: Option<&Bytes>,
     limit: usize,
 ) -> Result<Page, StorageError> {
-    let found = engine.scan_page(Space::Meta, &queue::of(partition), after.map(|after| &after[..]), limit)?;
+    let found = engine.scan_page(Space::Queues, &queue::of(partition), after.map(|after| &after[..]), limit)?;
     let mut page = Page::default();
     for (key, value) in &found.entries {
         let Some(entry) = queue::Entry::decode(key, value) else { continue };
@@ -58,7 +58,7 @@ pub(super) fn queued(
 
 /// Whether the partition may have a queue entry whose grace period started at or before `until_ms`.
 pub(super) fn is_any(engine: &dyn Engine, partition: Partition, until_ms: u64) -> bool {
-    let page = engine.scan_page(Space::Meta, &queue::of(partition), None, 1).unwrap_or_else(|error| {
+    let page = engine.scan_page(Space::Queues, &queue::of(partition), None, 1).unwrap_or_else(|error| {
         log::warn!("cannot read the tombstone queue of partition {partition}: {error}");
         ScanPage::default()
     });

@@ -128,7 +128,7 @@ impl Reaper {
         (running.at_end, running.after, running.page_keys) = (page.next.is_none(), page.next, 0);
         if !page.stale.is_empty() {
             let mut batch = Batch::default();
-            page.stale.into_iter().for_each(|key| batch.remove(Space::Meta, key));
+            page.stale.into_iter().for_each(|key| batch.remove(Space::Queues, key));
             self.parts.disk.submit(ctx.address().recipient(), 0, batch);
         }
         match (page.due.is_empty(), running.at_end) {

@@ -5,7 +5,6 @@ use rand::{RngExt, SeedableRng};
 
 use super::super::batches::examples::heads;
 use super::super::journal::Journals;
-use super::super::layout::Tree;
 use super::super::tests::{flush, open};
 use super::super::{FjallEngine, Settings};
 use super::*;
@@ -84,15 +83,15 @@ fn an_outdated_ledger_tells_a_flush_from_a_compaction() {
     for is_flushed in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path());
-        let hints = engine.store.space(Tree::Hints).clone();
+        let hints = engine.store.keyspace(Space::Hints).clone();
         write_synced(&engine, Space::Hints, 1);
-        flush(&engine, Tree::Hints);
+        flush(&engine, Space::Hints);
         hints.major_compact().unwrap();
         write_synced(&engine, Space::Hints, 2);
         engine.store.ledger.on_tables_changed(&hints);
         let outdated = fs::read(dir.path().join(FILE)).unwrap();
         match is_flushed {
-            true => flush(&engine, Tree::Hints),
+            true => flush(&engine, Space::Hints),
             false => hints.major_compact().unwrap(),
         }
         drop((hints, engine));
@@ -112,14 +111,14 @@ fn no_version_of_the_file_demands_a_journal_that_was_deleted_on_purpose() {
     let mut engine = open(dir.path());
     let mut versions = vec![];
     while dir.path().join("0.jnl").exists() {
-        let (space, tree) = [(Space::Objects, Tree::Objects), (Space::Hints, Tree::Hints)][rng.random_range(0..2)];
+        let space = [Space::Objects, Space::Hints][rng.random_range(0..2)];
         match rng.random_range(0..40) {
             0 => {
                 drop(engine);
                 engine = open(dir.path());
             }
-            1..6 => Tree::ALL.into_iter().for_each(|tree| flush(&engine, tree)),
-            6..9 => engine.store.space(tree).major_compact().unwrap(),
+            1..6 => Space::ALL.into_iter().for_each(|space| flush(&engine, space)),
+            6..9 => engine.store.keyspace(space).major_compact().unwrap(),
             9..20 => write(&engine, space, 1, None),
             _ => write(&engine, space, 1, Some(incompressible.clone())),
         }

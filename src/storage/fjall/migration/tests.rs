@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
-use super::super::{NAME, Settings, batches, garbage, ledger};
+use super::super::{NAME, Settings, batches, layout, ledger};
 use super::*;
 use crate::directory::read_identity;
 use crate::directory::stopped::StoppedDirectory;
@@ -67,12 +67,13 @@ fn store_of_format_3() -> (TempDir, Model) {
 fn half_moved_store() -> (TempDir, Model) {
     let (dir, mut model) = store_of_format_3();
     let database = Database::builder(dir.path().join("engine")).open().unwrap();
-    let spaces = Tree::ALL.map(|tree| database.keyspace(tree.name(), KeyspaceCreateOptions::default).unwrap());
-    let moved = model.clone().into_iter().filter(|(key, _)| Tree::of(Space::Meta, key) != Tree::Meta).step_by(3);
+    let spaces =
+        Space::ALL.map(|space| database.keyspace(layout::name(space), KeyspaceCreateOptions::default).unwrap());
+    let moved = model.clone().into_iter().filter(|(key, _)| Space::of(key) != Space::Meta).step_by(3);
     for (number, (key, value)) in moved.enumerate() {
-        let own = &spaces[Tree::of(Space::Meta, &key) as usize];
+        let own = &spaces[Space::of(&key) as usize];
         let mut batch = database.batch();
-        batch.remove(&spaces[Tree::Meta as usize], key.clone());
+        batch.remove(&spaces[Space::Meta as usize], key.clone());
         match [Some(value), Some("replaced".into()), None][number % 3].clone() {
             Some(value) => {
                 batch.insert(own, key.clone(), value.clone());
@@ -94,10 +95,11 @@ fn open(path: &Path, settings: Settings) -> DiskHome {
 }
 
 fn contents(ranges: &dyn Ranges) -> Model {
-    let mut all = ranges.scan(Space::Meta, b"", None, usize::MAX).unwrap();
-    all.retain(|(key, _)| key != garbage::KEY);
-    assert!(all.is_sorted_by(|(a, _), (b, _)| a < b), "a key is in two keyspaces");
-    all.into_iter().collect()
+    let mut all = Model::new();
+    for prefix in PREFIXES {
+        all.extend(ranges.scan(Space::of(prefix), prefix, None, usize::MAX).unwrap());
+    }
+    all
 }
 
 /// Starts a node's storage, and checks both ways to read it.
@@ -105,8 +107,10 @@ fn assert_opens_with(path: &Path, model: &Model) {
     let engine = open(path, SETTINGS).open_engine().unwrap();
     assert!(contents(&*engine) == *model);
     for (key, value) in model {
-        assert_eq!(engine.get(Space::Meta, key).unwrap().as_ref(), Some(value));
+        assert_eq!(engine.get(Space::of(key), key).unwrap().as_ref(), Some(value));
     }
+    let left = engine.scan(Space::Meta, b"", None, usize::MAX).unwrap();
+    assert!(left.iter().all(|(key, _)| Space::of(key) == Space::Meta));
     assert_eq!(format_of(path), FORMAT_NEW);
 }
 

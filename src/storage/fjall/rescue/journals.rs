@@ -10,7 +10,6 @@ use bytes::{Buf, Bytes};
 use kv_core::sort::ColdSort;
 
 use super::super::batches::Batches;
-use super::super::layout::Tree;
 use super::super::ledger::{LedgerState, StoredLedgers};
 use super::super::numbered::number;
 use super::super::origin::KnownBatch;
@@ -18,6 +17,7 @@ use super::super::{cut, is_journal};
 use super::blocks::{LenientFile, decompress};
 use super::tables::Tables;
 use super::{Removals, directory_of, is_placeholder, space_of};
+use crate::Space;
 use crate::StorageError;
 
 /// The tags of a batch's header and of an item, and the size of that header (fjall 3.1, `journal/entry.rs`).
@@ -175,7 +175,7 @@ impl Survey {
                     rest.advance(stored_bytes as usize);
 
                     // A flush drops the removed entries of a Raft log, which can replace damaged records.
-                    let is_needed = keyspace == directory_of(Tree::Queues) || flushed(keyspace) < Some(*seqno);
+                    let is_needed = keyspace == directory_of(Space::Queues) || flushed(keyspace) < Some(*seqno);
                     if space_of(keyspace).is_none() || !is_needed {
                         continue;
                     }

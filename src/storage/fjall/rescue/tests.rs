@@ -35,7 +35,7 @@ fn create(path: &Path, flushed: u32) -> Map {
     for round in 0..3 {
         write(&engine, round, &mut expected);
         if round < flushed {
-            flush(&engine, Tree::Objects);
+            flush(&engine, Space::Objects);
         }
     }
     drop(engine);
@@ -129,7 +129,7 @@ fn the_input_of_a_finished_compaction_brings_no_key_back() {
     let oldest = tables(dir.path()).into_iter().min_by_key(|path| number(path)).unwrap();
     let content = fs::read(&oldest).unwrap();
     let engine = open(dir.path());
-    engine.store.space(Tree::Objects).tree.major_compact(u64::MAX, SeqNo::MAX).unwrap();
+    engine.store.keyspace(Space::Objects).tree.major_compact(u64::MAX, SeqNo::MAX).unwrap();
     drop(engine);
     fs::write(oldest, content).unwrap();
     let (database, wrong) = compare(dir.path(), &expected);

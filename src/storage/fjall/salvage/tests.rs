@@ -7,7 +7,6 @@ use tempfile::TempDir;
 
 use super::super::flush_timer::{FlushTimer, INTERVAL};
 use super::super::journal::JournalExtent;
-use super::super::layout::Tree;
 use super::super::tests::{flush, open, until};
 use super::super::{FjallEngine, Settings};
 use super::*;
@@ -106,7 +105,7 @@ fn damage_to_flushed_batches_costs_nothing() {
 
 #[test]
 fn a_table_beyond_the_cut_is_damage_and_all_readable_batches_are_kept() {
-    let (dir, mut batches) = database(|engine| flush(engine, Tree::Objects));
+    let (dir, mut batches) = database(|engine| flush(engine, Space::Objects));
     batches[1][100] ^= 1;
     fs::write(dir.path().join("0.jnl"), batches.concat()).unwrap();
     assert_eq!(salvaged(dir.path()), (vec![0, 2, 3, 4, 5], true));

@@ -116,7 +116,7 @@ impl ChangeLog {
     }
 
     fn end_segment(&mut self) {
-        self.unwritten.put(Space::Meta, self.id.segment_key(self.tail_start), Bytes::copy_from_slice(&self.tail));
+        self.unwritten.put(Space::Queues, self.id.segment_key(self.tail_start), Bytes::copy_from_slice(&self.tail));
         self.segments.push_back((self.tail_start, self.end()));
         self.start_tail(self.end());
     }
@@ -145,12 +145,12 @@ impl ChangeLog {
         batch.changes.append(&mut self.unwritten.changes);
         for _ in 0..added + REMOVALS_MAX {
             let Some((start, end)) = self.segments.pop_front_if(|(_, end)| *end <= self.first) else { break };
-            batch.remove(Space::Meta, self.id.segment_key(start));
+            batch.remove(Space::Queues, self.id.segment_key(start));
             self.replaced_bytes += (end - start) as usize;
         }
         let head = [[self.first, self.tail_start, end].map(u64::to_be_bytes).as_flattened(), &self.tail].concat();
         self.replaced_bytes += std::mem::replace(&mut self.head_bytes, self.head_key.len() + head.len());
-        batch.put(Space::Meta, self.head_key.clone(), head);
+        batch.put(Space::Queues, self.head_key.clone(), head);
         RejectionMarker { key: self.rejected_key.clone(), value: end }
     }
 

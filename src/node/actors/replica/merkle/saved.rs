@@ -70,10 +70,10 @@ impl SavedTrees {
     pub fn take(engine: &dyn Engine, start: u64) -> Result<SavedTrees, StorageError> {
         let found = Recovered::read(engine, start.wrapping_sub(1))?;
         let mut removals = Batch::default();
-        for prefix in [PREFIX, change_log::PREFIX] {
-            visit(engine, prefix, |key, value| {
+        for (space, prefix) in [(Space::Meta, PREFIX), (Space::Queues, change_log::PREFIX)] {
+            visit(engine, space, prefix, |key, value| {
                 engine.note_replaced((key.len() + value.len()) as u64);
-                removals.remove(Space::Meta, key.to_vec());
+                removals.remove(space, key.to_vec());
             })?;
         }
         if !removals.changes.is_empty()
@@ -104,7 +104,7 @@ impl Recovered {
         if engine.has_partial_batches() {
             return Ok(recovered);
         }
-        visit(engine, PREFIX, |key, value| {
+        visit(engine, Space::Meta, PREFIX, |key, value| {
             let Some(partition) = partition_of(&key[PREFIX.len()..]) else { return };
             if let Ok(checkpoint) = msgpack::decode::<Checkpoint>(value) {
                 checkpoints.extend((checkpoint.log.start == start).then_some((partition, checkpoint)));
@@ -137,7 +137,7 @@ impl Recovered {
 /// checkpoint that it can bring up to date.
 fn replay(engine: &dyn Engine, id: LogId, mut apply: impl FnMut(u64, Bytes, TreeChange)) -> Option<u64> {
     let number = |bytes: &[u8], at: usize| bytes.get(at..)?.first_chunk().copied().map(u64::from_be_bytes);
-    let head = engine.get(Space::Meta, &id.key(HEAD)).ok()??;
+    let head = engine.get(Space::Queues, &id.key(HEAD)).ok()??;
     let (first, tail_start, end, tail) = (number(&head, 0)?, number(&head, 8)?, number(&head, 16)?, head.slice(24..));
     // Returns the position up to which the log is complete with these changes.
     let mut extend = |reached: u64, start: u64, changes: &Bytes| {
@@ -152,19 +152,24 @@ fn replay(engine: &dyn Engine, id: LogId, mut apply: impl FnMut(u64, Bytes, Tree
     let segment = |key: &Bytes, changes: &Bytes| {
         reached = reached.and_then(|reached| extend(reached, number(key, prefix.len())?, changes));
     };
-    visit(engine, &prefix, segment).ok()?;
+    visit(engine, Space::Queues, &prefix, segment).ok()?;
     extend(reached?, tail_start, &tail).filter(|reached| *reached == end)?;
-    match engine.get(Space::Meta, &id.key(REJECTED)).ok()? {
+    match engine.get(Space::Queues, &id.key(REJECTED)).ok()? {
         Some(rejected) => number(&rejected, 0)?.checked_add(1),
         None => Some(0),
     }
 }
 
 /// Stops early at corruption, which must not keep the node from starting.
-fn visit(engine: &dyn Engine, prefix: &[u8], mut each: impl FnMut(&Bytes, &Bytes)) -> Result<(), StorageError> {
+fn visit(
+    engine: &dyn Engine,
+    space: Space,
+    prefix: &[u8],
+    mut each: impl FnMut(&Bytes, &Bytes),
+) -> Result<(), StorageError> {
     let mut after = Some(Bytes::new());
     while after.is_some() {
-        let page = match engine.scan_page(Space::Meta, prefix, after.as_deref(), SCAN_STEP) {
+        let page = match engine.scan_page(space, prefix, after.as_deref(), SCAN_STEP) {
             Err(StorageError::Corrupt { .. }) => break,
             page => page?,
         };

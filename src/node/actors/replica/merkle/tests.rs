@@ -93,7 +93,7 @@ impl Model {
         let mut batch = std::mem::take(&mut self.batch);
         let marker = self.log.complete_batch((self.ticket, &mut batch), &mut self.trees, 0);
         if let Some(earlier) = self.marker.take() {
-            batch.put(Space::Meta, earlier.key, earlier.value.to_be_bytes().to_vec());
+            batch.put(Space::Queues, earlier.key, earlier.value.to_be_bytes().to_vec());
         }
         if is_applied {
             self.engine.apply(batch).unwrap()
@@ -133,11 +133,12 @@ impl Model {
     }
 
     fn metadata(&self, prefix: &[u8]) -> Vec<(Bytes, Bytes)> {
-        self.engine.scan(Space::Meta, prefix, None, usize::MAX).unwrap()
+        let spaces = [Space::Queues, Space::Meta].into_iter().filter(|space| space.may_have(prefix));
+        spaces.flat_map(|space| self.engine.scan(space, prefix, None, usize::MAX).unwrap()).collect()
     }
 
     fn set(&self, key: &[u8], value: Option<Bytes>) {
-        self.engine.apply(Batch { changes: vec![(Space::Meta, key.to_vec().into(), value)] }).unwrap();
+        self.engine.apply(Batch { changes: vec![(Space::of(key), key.to_vec().into(), value)] }).unwrap();
     }
 
     fn start(&self, start: u64) -> BTreeMap<Partition, TreeContents> {

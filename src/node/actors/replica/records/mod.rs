@@ -327,12 +327,12 @@ impl RecordStore {
             self.stats.shift(reap_gauge(&old), -1);
             let (key, value) = old.encode();
             self.replaced_bytes += key.len() + value.len();
-            turn.batch.remove(Space::Meta, key);
+            turn.batch.remove(Space::Queues, key);
         }
         if let Some(entry) = new.summary().and_then(queue_entry) {
             self.stats.shift(reap_gauge(&entry), 1);
             let (key, value) = entry.encode();
-            turn.batch.put(Space::Meta, key, value);
+            turn.batch.put(Space::Queues, key, value);
         }
         if !self.loading.is_empty() {
             self.loading.remove(&stored);

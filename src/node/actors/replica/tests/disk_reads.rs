@@ -47,7 +47,7 @@ impl ColdEngine {
         record.renew(1);
         for stored in stored_keys() {
             if let Some((key, value)) = queue::Entry::of(&stored, &record.summary()).map(|entry| entry.encode()) {
-                batch.put(Space::Meta, key, value);
+                batch.put(Space::Queues, key, value);
             }
             batch.put(Space::Objects, stored, record.encode().0);
         }

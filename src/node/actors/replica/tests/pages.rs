@@ -51,7 +51,7 @@ async fn a_collection_with_a_corrupt_page_is_withheld_until_a_whole_copy_repairs
     assert!(healthy[0].1.len() > ELEMENTS * ELEMENT_BYTES);
 
     let mut batch = Batch::default();
-    batch.put(Space::Meta, stored_key(&key, 2), "damaged");
+    batch.put(Space::Pages, stored_key(&key, 2), "damaged");
     disk.open().apply(batch).unwrap();
     let replica = replica(1, &disk);
     let damaged = objects(&replica, vec![stored.clone()]).await;

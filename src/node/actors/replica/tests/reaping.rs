@@ -98,7 +98,7 @@ impl Machine {
         let count = |space, prefix: &[u8]| self.engine.scan(space, prefix, None, 10).expect("it reads").len();
         let gauges = self.stats.gauges();
         let counted = gauges.iter().find(|(name, _)| name == Gauge::Tombstones.name()).expect("a gauge").1;
-        (count(Space::Objects, &[]), count(Space::Meta, queue::all()), counted)
+        (count(Space::Objects, &[]), count(Space::Queues, queue::all()), counted)
     }
 }
 
