@@ -189,14 +189,17 @@ impl Replicas {
         self.executor.run(Input::default());
     }
 
-    /// Returns the size of the batch, and the replies.
+    /// Returns the size of the values that the batch changes, and the replies.
     fn commit(&mut self) -> (usize, Vec<Bytes>) {
         let (batch, finished) = self.executor.seal();
-        for layers in [&self.leader, &self.follower] {
-            assert!(batch.iter().all(|batch| layers.lock().apply(1, batch, vec![])));
-        }
-        let changes = batch.iter().flat_map(Batch::changes);
-        (changes.map(|(_, value)| value.len()).sum(), replies(finished))
+        let Some(batch) = batch else { return (0, replies(finished)) };
+        assert!(self.leader.lock().apply(1, &batch, vec![]));
+        let results = self.follower.resolve_deltas(1, &batch);
+        let resolved = Vec::from_iter(results.into_iter().map(|(key, value)| (key, value.unwrap())));
+        let whole = batch.changes().map(|(_, value)| value.len());
+        let bytes = whole.chain(resolved.iter().map(|(_, value)| value.len())).sum();
+        assert!(self.follower.lock().apply(1, &batch, resolved));
+        (bytes, replies(finished))
     }
 
     fn read_from_follower(&self, name: &str) -> Bytes {
