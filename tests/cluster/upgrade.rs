@@ -1,10 +1,12 @@
 //! Nodes of releases before the previous one are refused, and a client may offer any protocol version.
 
+use std::process::Command;
+
 use kv::client::Client;
 use kv_core::id::{ClusterId, NodeId, Start, StoreId};
 use kv_test_support::native::{framed, greet, hello};
 use kv_test_support::process::{Cluster, Setup};
-use kv_test_support::programs::Release;
+use kv_test_support::programs::{Release, run};
 use kv_test_support::wait::{SOON, until_true};
 use kv_wire::dial::dial;
 use kv_wire::frame::{FrameReader, GREETING};
@@ -95,11 +97,12 @@ async fn an_old_callee_is_refused_by_nodes_and_clients() {
 #[tokio::test]
 async fn an_upgrade_that_skips_a_release_is_explained_by_both_nodes() {
     let Some(server) = Release::V0_1_2.require("kv-server") else { return };
+    let Some(cli) = Release::V0_1_2.require("kv-cli") else { return };
     let mut cluster = Cluster::prepare(Setup { nodes: 2, has_ordinary_databases: false, ..Setup::default() });
     cluster.run_program(1, &server);
     cluster.run_program(2, &server);
-    cluster.wait_until_ready().await;
-    cluster.client().await.put("key", "value").w(2).await.unwrap();
+    let write = ["write", "key", "value", "2", "--servers", cluster.address(1)];
+    until_true("both old nodes store a key", async || run(Command::new(&cli).args(write)).0 == 0).await;
 
     cluster.stop(1).await;
     cluster.run(1);

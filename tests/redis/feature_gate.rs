@@ -78,15 +78,19 @@ async fn an_upgrade_with_downtime_brings_all_data_types_before_the_last_member_s
     for id in 1..=3 {
         nodes.cluster.run_program(id, &older);
     }
-    nodes.run_all().await;
-    nodes.connect(1).await.expect("RPUSH list element", "1").await;
+    // This release's client refuses those nodes, so it cannot ask whether they are ready.
+    for id in 1..=3 {
+        nodes.cluster.until_logged(id, "ready: ").await;
+    }
+    let mut redis = nodes.connect(1).await;
+    until_true("the old nodes store a set", async || !redis.ask("SADD set member").await.starts_with('-')).await;
     restart_without_node_3(&mut nodes).await;
     assert_nothing_is_refused(&nodes).await;
     assert!(!nodes.cluster.log(1).contains(UPGRADED));
 
     nodes.run_all().await;
     nodes.cluster.until_logged(3, UPGRADED).await;
-    nodes.connect(3).await.expect("LLEN list", "1").await;
+    nodes.connect(3).await.expect("SCARD set", "1").await;
     nodes.cluster.stop(3).await;
     nodes.cluster.run_program(3, &older);
     assert!(!nodes.cluster.wait_for_end(3).await.success());
@@ -117,7 +121,8 @@ async fn version_10_waits_for_the_last_upgrade_and_then_excludes_the_previous_re
     for number in 0..KEYS {
         restore(&client, number).await.unwrap();
     }
-    nodes.connect(1).await.expect("ACL SETUSER reader on >secret (+get ~a*)", "OK").await;
+    // Selectors need version 10. Node 3 is down, so it cannot confirm the change.
+    nodes.connect(1).await.expect("ACL SETUSER reader (+get ~a*)", "-UNKNOWN the change is stored").await;
 
     nodes.cluster.run_program(3, &released);
     assert!(!nodes.cluster.wait_for_end(3).await.success());
