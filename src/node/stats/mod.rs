@@ -168,10 +168,6 @@ impl Stats {
         self.expiring_sibling_writes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn count_expired_key(&self) {
-        self.count(Counter::ExpiredKeys);
-    }
-
     /// All counters, in declaration order.
     pub fn counters(&self) -> Vec<(String, u64)> {
         let value = |c: &Counter| (c.name().to_string(), self.counted(*c));

@@ -26,6 +26,7 @@ use super::prefetch::Prefetch;
 use super::records::RecordStore;
 use super::turn::Turn;
 use crate::runtime::env::{Moment, now};
+use crate::stats::Counter;
 
 /// How often a replica looks for expired values.
 pub(super) const TICK: Duration = Duration::from_millis(500);
@@ -251,7 +252,7 @@ impl Stripper<'_> {
             self.hints.put(turn, target, stored, &encoded)?;
         }
         self.records.write(turn, slot, CachedRecord::new(&record, encoded));
-        self.parts.stats.count_expired_key();
+        self.parts.stats.count(Counter::ExpiredKeys);
         Ok(())
     }
 }
