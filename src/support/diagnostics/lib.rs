@@ -10,6 +10,7 @@
 
 pub mod advice;
 pub mod archives;
+mod facts;
 pub mod groups;
 mod health;
 mod impairments;
@@ -21,5 +22,6 @@ pub mod resharding;
 pub mod workload;
 pub mod zones;
 
-pub use self::health::{Facts, problems};
+pub use self::facts::Facts;
+pub use self::health::problems;
 pub use self::problem::{OutageRole, Problem, Severity};
