@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::bucket::OnSiblings;
-use kv_core::collection::WRONG_TYPE;
 use kv_core::request::{Change, Condition, Edit, Edited, Operation, Request};
 use kv_wire::collection::{self as wire, ReadMode};
 
@@ -232,5 +231,5 @@ fn words<W: AsRef<[u8]>>(words: impl IntoIterator<Item = W>) -> Vec<Bytes> {
 }
 
 fn wrong_type(expected: &str) -> ClientError {
-    Failure::Invalid(format!("{WRONG_TYPE}: it is not a {expected}")).into()
+    Failure::WrongType(format!("it is not a {expected}")).into()
 }

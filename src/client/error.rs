@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use kv_core::id::NodeId;
-use kv_core::request::Failure;
+use kv_core::request::{Failure, denial_reason};
 use kv_wire::tree::TreeFailure;
 
-use super::compat::describe_connect_failure;
 use super::servers::BadServers;
+
+const TLS_FAILURE: &str = "TLS error: ";
 
 /// Why a request failed.
 ///
@@ -81,4 +82,41 @@ impl ClientError {
             _ => false,
         }
     }
+
+    /// Whether authentication failed or the user lacks a permission. Nothing was changed.
+    pub fn is_denied(&self) -> bool {
+        match self {
+            ClientError::Failure(Failure::Denied(_)) | ClientError::Tree(TreeFailure::Denied { .. }) => true,
+            ClientError::Connect { tried } => tried.iter().any(|(_, reason)| denial_reason(reason).is_some()),
+            _ => false,
+        }
+    }
+
+    /// Whether the operation needs an ordinary value, but the key holds a Redis collection. Nothing was changed.
+    pub fn is_wrong_type(&self) -> bool {
+        matches!(self, ClientError::Failure(Failure::WrongType(_)))
+    }
+
+    /// Whether connecting to some node failed because of TLS: the certificate file is unusable, one side rejected the
+    /// other's certificate, the node does not use TLS, or a secret would have been sent unencrypted. The request was
+    /// not sent to that node.
+    pub fn is_tls_failure(&self) -> bool {
+        matches!(self, ClientError::Connect { tried } if tried.iter().any(|(_, why)| why.starts_with(TLS_FAILURE)))
+    }
+}
+
+/// The reason for an address in [`ClientError::Connect`] when TLS was the cause.
+pub(crate) fn tls_failure(reason: impl std::fmt::Display) -> String {
+    format!("{TLS_FAILURE}{reason}")
+}
+
+fn describe_connect_failure(tried: &[(String, String)]) -> String {
+    if let [(_, first), rest @ ..] = tried
+        && denial_reason(first).is_some()
+        && rest.iter().all(|(_, reason)| reason == first)
+    {
+        return first.clone();
+    }
+    let each: Vec<_> = tried.iter().map(|(address, reason)| format!("{address}: {reason}")).collect();
+    format!("no node could be reached ({})", each.join("; "))
 }

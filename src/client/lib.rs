@@ -9,7 +9,6 @@ pub mod blocking;
 mod budget;
 mod builder;
 mod collection;
-mod compat;
 mod conditional;
 mod context;
 mod data_types;

@@ -9,7 +9,7 @@ use std::task::{Context as Task, Poll, ready};
 
 use bytes::Bytes;
 use futures_core::Stream;
-use kv_core::collection::{WRONG_TYPE, is_marker};
+use kv_core::collection::is_marker;
 use kv_core::listing::PAGE_KEYS_MAX;
 use kv_core::request::{Failure, Value};
 use kv_wire::list::{ListRequest, Listed};
@@ -71,8 +71,8 @@ impl FromListed for Entry {
 
     fn from_listed(listed: Listed) -> Result<Entry, Failure> {
         if listed.values.iter().any(|value| is_marker(value.metadata.as_ref())) {
-            return Err(Failure::Invalid(format!(
-                "{WRONG_TYPE}: {} is a Redis collection; list this bucket with `keys` or `any_entries`",
+            return Err(Failure::WrongType(format!(
+                "{} is a Redis collection; list this bucket with `keys` or `any_entries`",
                 listed.name.escape_ascii()
             )));
         }

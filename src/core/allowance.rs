@@ -95,7 +95,7 @@ pub fn check_time() -> PageResult<()> {
             if limit.is_exceeded || (limit.is_over)() {
                 limit.is_exceeded = true;
                 UNTIL_CHECK.set(0);
-                return Err(PageError::time_limit());
+                return Err(PageError::TimeLimit);
             }
         }
         UNTIL_CHECK.set(if limits.is_empty() { usize::MAX } else { CHECK_INTERVAL });
@@ -175,7 +175,7 @@ mod tests {
         let limit = TimeLimit::start(move || read.get());
         assert_eq!(spend(10 * CHECK_INTERVAL), Ok(()));
         is_over.set(true);
-        assert_eq!(spend(CHECK_INTERVAL), Err(PageError::time_limit()));
+        assert_eq!(spend(CHECK_INTERVAL), Err(PageError::TimeLimit));
         is_over.set(false);
         assert!(limit.is_exceeded() && spend(0).is_err() && conclude(|| ()).is_err());
         drop(limit);

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use kv_core::bucket::OnSiblings;
-use kv_core::collection::{Contents, WRONG_TYPE};
+use kv_core::collection::Contents;
 use kv_core::key::Key;
 use kv_core::msgpack;
 use kv_core::path::ProgramKind;
@@ -133,15 +133,15 @@ pub fn last_number(replies: &[u8]) -> Option<Result<i64, Failure>> {
         Reply::Null => Ok(0),
         Reply::Error(error) => {
             let rest = if is_partial { "; the request's other changes were applied" } else { "" };
-            Err(Failure::Invalid(format!("{}{rest}", error.strip_prefix("ERR ").unwrap_or(error))))
+            Err(Failure::parse(&format!("{}{rest}", error.strip_prefix("ERR ").unwrap_or(error))))
         }
     })
 }
 
 /// The error for a read of a type that [`Contents`] cannot hold.
 pub fn unexpected_stream(key: &Key) -> Failure {
-    Failure::Invalid(format!(
-        "{WRONG_TYPE}: {key} is a Redis stream, JSON document or Bloom filter; read it with Redis commands, a current \
+    Failure::WrongType(format!(
+        "{key} is a Redis stream, JSON document or Bloom filter; read it with Redis commands, a current \
          `kv-cli read`, or `Get::typed`"
     ))
 }
@@ -153,8 +153,7 @@ fn run(key: Key, program: Bytes) -> Operation {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::collection::{Kind, PageError, wrong_type};
-    use kv_core::id::NodeId;
+    use kv_core::collection::PageError;
 
     use super::*;
     use crate::message::ReplicaError;
@@ -182,26 +181,9 @@ mod tests {
         assert_eq!(program_kind(&Operation::Get { key: key() }), None);
     }
 
+    /// A coordinator of release 0.1.7 reports a replica's refusal with that refusal's text.
     #[test]
-    fn page_errors_keep_their_bytes() {
-        let missing = &b"\x81\xabUnavailable\x92\x02\xd9\x30the replica lacks this version of the collection"[..];
-        let corrupt = &b"\x81\xabUnavailable\x92\x02\xb9the collection is corrupt"[..];
-        for (error, bytes) in [(PageError::Missing, missing), (PageError::Corrupt, corrupt)] {
-            assert_eq!(rmp_serde::to_vec(&error.clone().failure(NodeId(2))).unwrap(), bytes);
-            let failure = msgpack::decode::<Failure>(bytes).unwrap();
-            assert_eq!(PageError::of(&failure), Some(error));
-        }
-        // A coordinator reports a replica's refusal with that refusal's text.
-        assert_eq!(ReplicaError::MissingPages.to_string(), "the replica lacks this version of the collection");
-        assert_eq!(PageError::of(&PageError::Unreadable("disk".into()).failure(NodeId(2))), None);
-        assert_eq!(PageError::of(&Failure::Invalid("the collection is corrupt".into())), None);
-    }
-
-    #[test]
-    fn a_wrong_type_keeps_its_prefix() {
-        let released = "WRONGTYPE Operation against a key holding the wrong kind of value";
-        let failure = wrong_type(&[Kind::Hash as u8]);
-        assert!(failure.to_string().starts_with(&format!("{released}: it is a Redis hash")), "{failure}");
-        assert_eq!(WRONG_TYPE, released);
+    fn missing_pages_have_one_text() {
+        assert_eq!(ReplicaError::MissingPages.to_string(), PageError::Missing.to_string());
     }
 }

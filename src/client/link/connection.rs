@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::health::Health;
 use super::in_flight::InFlight;
 use super::{LinkResponse, Queued, Relay};
-use crate::compat;
+use crate::error;
 
 /// A batch is sent at this size, which bounds how long a small request waits behind large ones.
 const BATCH_BYTES: usize = 256 << 10;
@@ -262,7 +262,7 @@ fn is_from_tls(error: &io::Error) -> bool {
 }
 
 fn tls_failure(reason: impl std::fmt::Display) -> io::Error {
-    io::Error::other(compat::tls_failure(reason))
+    io::Error::other(error::tls_failure(reason))
 }
 
 impl Connection {

@@ -106,6 +106,14 @@ pub enum PageError {
     Corrupt,
     #[error("the collection cannot be read: {0}")]
     Unreadable(String),
+    #[error("the collection cannot be read: one request may read a quarter of limits.message_bytes_max of it")]
+    ReadLimit,
+    /// A [`TimeLimit`](crate::allowance::TimeLimit) has stopped the work.
+    #[error(
+        "the command was stopped at its time limit (four times timing.request_timeout_ms); nothing was written. Split \
+         it into commands with fewer keys or elements"
+    )]
+    TimeLimit,
 }
 
 pub type PageResult<T> = Result<T, PageError>;
@@ -164,7 +172,7 @@ pub fn check_metadata(metadata: Option<&Bytes>) -> Result<(), Failure> {
 /// The error for a string operation on the collection `value`.
 pub fn wrong_type(value: &[u8]) -> Failure {
     let kind = kind_of(value).map_or("collection", Kind::name);
-    Failure::Invalid(format!("{WRONG_TYPE}: it is a Redis {kind}; use Redis commands, or delete or overwrite the key"))
+    Failure::WrongType(format!("it is a Redis {kind}; use Redis commands, or delete or overwrite the key"))
 }
 
 /// `None` for a counter or an invalid value.

@@ -4,8 +4,6 @@
 //! error texts. Only the `compat` modules know these encodings, and none of them may change.
 
 mod bucket;
-mod failure;
 
 pub(crate) use bucket::ReleasedBuckets;
 pub use bucket::{Bucket, decode_buckets, encode_buckets, is_extension, read_sizes, write_sizes};
-pub use failure::{bucket_full, is_denial, is_wrong_type};

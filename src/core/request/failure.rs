@@ -3,14 +3,18 @@
 use serde::{Deserialize, Serialize};
 
 use super::Kind;
+use super::wire::{BUCKET_FULL, DENIED};
+use crate::access::Denied;
+use crate::collection::{PageError, WRONG_TYPE};
 use crate::id::{Epoch, NodeId, Partition};
 
 /// Why a request failed.
 ///
 /// Unless [`Failure::outcome_unknown`] is true, the request had no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+#[serde(remote = "Self")]
 pub enum Failure {
-    /// The request is invalid, or the caller lacks permission ([`Failure::is_denied`]).
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
     /// The causal context is malformed or was not issued for this key.
@@ -107,26 +111,97 @@ pub enum Failure {
     /// The node is shutting down.
     #[error("the node is stopping")]
     ShuttingDown,
+    // `super::wire` encodes the remaining variants.
+    /// The caller's user was removed or lacks a permission.
+    #[error("{DENIED}{0}")]
+    #[serde(skip)]
+    Denied(String),
+    /// The key holds a value of another type. The details may be empty.
+    #[error("{WRONG_TYPE}{separator}{0}", separator = if .0.is_empty() { "" } else { ": " })]
+    #[serde(skip)]
+    WrongType(String),
+    /// The write would add data to a bucket that has exceeded `max_bytes`.
+    #[error("{BUCKET_FULL}{0}")]
+    #[serde(skip)]
+    BucketFull(String),
+    /// The replica lacks this version of a collection. One that has it can run the request.
+    #[error("{}", unreadable(*node, PageError::Missing))]
+    #[serde(skip)]
+    MissingPages { node: NodeId },
+    /// The replica's copy of a collection is damaged. Another replica can run the request.
+    #[error("{}", unreadable(*node, PageError::Corrupt))]
+    #[serde(skip)]
+    CorruptPages { node: NodeId },
+    /// A transaction has read too much of a collection.
+    #[error("{}", unreadable(*node, PageError::ReadLimit))]
+    #[serde(skip)]
+    ReadLimit { node: NodeId },
 }
 
-/// The causes that callers act on, but that have no variant of their own in [`Failure`]. The request had no effect.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FailureKind {
-    /// The caller's user was removed or lacks a permission.
-    Denied,
-    /// The key holds a value of another type.
-    WrongType,
-    /// The bucket has exceeded `max_bytes`.
-    BucketFull,
-    /// The replica lacks this version of a collection. One that has it can run the request.
-    MissingPages,
-    CorruptPages,
-    /// A transaction has read too much of a collection.
-    ReadLimit,
-    Other,
+impl From<Denied> for Failure {
+    fn from(denied: Denied) -> Failure {
+        Failure::Denied(denied.to_string())
+    }
+}
+
+impl Denied {
+    /// The message for a client whose protocol has only text.
+    pub fn told(&self) -> String {
+        Failure::Denied(self.to_string()).to_string()
+    }
+}
+
+/// The failure of a write that would add data to a bucket that has exceeded `max_bytes`.
+pub fn bucket_full(bucket: &[u8]) -> Failure {
+    Failure::BucketFull(format!(
+        "bucket {} has exceeded its max_bytes; nothing was written. Delete keys or raise the limit",
+        bucket.escape_ascii()
+    ))
+}
+
+/// The failure of a command that was stopped at its time limit.
+pub fn time_limit() -> Failure {
+    Failure::Invalid(PageError::TimeLimit.to_string())
+}
+
+impl PageError {
+    /// The failure of a request that met this error on `node`.
+    pub fn failure(self, node: NodeId) -> Failure {
+        match self {
+            PageError::Missing => Failure::MissingPages { node },
+            PageError::Corrupt => Failure::CorruptPages { node },
+            PageError::ReadLimit => Failure::ReadLimit { node },
+            PageError::TimeLimit => time_limit(),
+            PageError::Unreadable(_) => Failure::Unavailable { node, reason: self.to_string() },
+        }
+    }
+
+    /// The error, if a request failed for lack of pages. It had no effect, and a replica that has them can run it.
+    pub fn of(failure: &Failure) -> Option<PageError> {
+        match failure {
+            Failure::MissingPages { .. } => Some(PageError::Missing),
+            Failure::CorruptPages { .. } => Some(PageError::Corrupt),
+            _ => None,
+        }
+    }
 }
 
 impl Failure {
+    /// Whether the caller's user was removed or lacks a permission.
+    pub fn is_denied(&self) -> bool {
+        matches!(self, Failure::Denied(_))
+    }
+
+    /// Whether a write was refused because its bucket has exceeded `max_bytes`.
+    pub fn is_bucket_full(&self) -> bool {
+        matches!(self, Failure::BucketFull(_))
+    }
+
+    /// Whether the request was refused as invalid or denied, for the type of its key, or for a full bucket.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, Failure::Invalid(_) | Failure::Denied(_) | Failure::WrongType(_) | Failure::BucketFull(_))
+    }
+
     /// Whether the operation may have taken effect despite the error. Do not resend such a write as a new one.
     pub fn outcome_unknown(&self) -> bool {
         match self {
@@ -142,14 +217,13 @@ impl Failure {
     pub fn retryable(&self) -> bool {
         let transient = !matches!(
             self,
-            Failure::Invalid(_)
-                | Failure::BadContext(_)
+            Failure::BadContext(_)
                 | Failure::TooLarge { .. }
                 | Failure::TooMany { .. }
                 | Failure::Outdated { .. }
                 | Failure::Siblings { .. }
         );
-        transient && !self.outcome_unknown()
+        transient && !self.is_refusal() && !self.outcome_unknown()
     }
 
     /// Whether another node may succeed immediately: the request had no effect, and the cause may be local to this node
@@ -160,10 +234,17 @@ impl Failure {
             Failure::QuorumNotMet { applied: false, .. }
                 | Failure::RingMayBeStale { applied: false, .. }
                 | Failure::Unavailable { .. }
+                | Failure::MissingPages { .. }
+                | Failure::CorruptPages { .. }
+                | Failure::ReadLimit { .. }
                 | Failure::NotCovered { .. }
                 | Failure::ShuttingDown
         )
     }
+}
+
+fn unreadable(node: NodeId, error: PageError) -> Failure {
+    Failure::Unavailable { node, reason: error.to_string() }
 }
 
 fn kind_word(kind: Kind) -> &'static str {

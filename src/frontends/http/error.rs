@@ -7,7 +7,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{ContentType, HeaderName, RETRY_AFTER, WWW_AUTHENTICATE};
 use actix_web::{HttpResponse, ResponseError};
 use kv_core::access::Denied;
-use kv_core::request::{Failure, FailureKind, Kind};
+use kv_core::request::{Failure, Kind};
 use kv_wire::tree::TreeFailure;
 
 pub type HttpResult<T = HttpResponse> = Result<T, HttpError>;
@@ -87,13 +87,10 @@ impl From<Failure> for HttpError {
         let unavailable = |riak_message: String| {
             HttpError::new(StatusCode::SERVICE_UNAVAILABLE, format!("{riak_message}\n{failure}"))
         };
-        let cause = FailureKind::of(&failure);
         match &failure {
-            _ if cause == FailureKind::Denied => HttpError::new(StatusCode::FORBIDDEN, failure.to_string()),
-            _ if cause == FailureKind::WrongType => HttpError::wrong_type(failure.to_string()),
-            _ if cause == FailureKind::BucketFull => {
-                HttpError::new(StatusCode::INSUFFICIENT_STORAGE, failure.to_string())
-            }
+            Failure::Denied(_) => HttpError::new(StatusCode::FORBIDDEN, failure.to_string()),
+            Failure::WrongType(_) => HttpError::wrong_type(failure.to_string()),
+            Failure::BucketFull(_) => HttpError::new(StatusCode::INSUFFICIENT_STORAGE, failure.to_string()),
             Failure::Invalid(_) | Failure::BadContext(_) => HttpError::bad_request(failure.to_string()),
             Failure::TooLarge { .. } => HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, failure.to_string()),
             Failure::TooMany { .. } | Failure::Siblings { .. } => {
@@ -115,6 +112,9 @@ impl From<Failure> for HttpError {
             Failure::RingMayBeStale { .. }
             | Failure::OutcomeUnknown(_)
             | Failure::Unavailable { .. }
+            | Failure::MissingPages { .. }
+            | Failure::CorruptPages { .. }
+            | Failure::ReadLimit { .. }
             | Failure::Outdated { .. }
             | Failure::Moved { .. }
             | Failure::NotCovered { .. }
@@ -126,7 +126,7 @@ impl From<Failure> for HttpError {
 impl From<TreeFailure> for HttpError {
     fn from(failure: TreeFailure) -> HttpError {
         let status = match failure {
-            TreeFailure::Invalid { .. } => StatusCode::BAD_REQUEST,
+            TreeFailure::Invalid { .. } | TreeFailure::Denied { .. } => StatusCode::BAD_REQUEST,
             TreeFailure::BadVersion { .. } | TreeFailure::NodeExists { .. } => StatusCode::CONFLICT,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };

@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use kv_core::access::{Need, Right};
-use kv_core::compat::bucket_full;
 use kv_core::containment::contain_future;
 use kv_core::key::Key;
-use kv_core::request::{Failure, Options};
+use kv_core::request::{Failure, Options, bucket_full};
 use kv_node::NodeHandle;
 use kv_node::clients::access::Caller;
 use kv_resp::{Protocol, Reply};
@@ -44,7 +43,7 @@ impl Response {
         let mut encoded = BytesMut::new();
         reply.encode(Protocol::Resp2, &mut encoded);
         match encoded.strip_prefix(b"-ERR ").or(encoded.strip_prefix(b"-")) {
-            Some(error) => Err(Failure::Invalid(String::from_utf8_lossy(error.trim_ascii_end()).into())),
+            Some(error) => Err(Failure::parse(&String::from_utf8_lossy(error.trim_ascii_end()))),
             None => decode_reply(&mut encoded.freeze()).map(Response::from_resp2).ok_or_else(unexpected_answer),
         }
     }

@@ -113,9 +113,7 @@ impl AnyRead<'_> {
         let AnyRead { node, caller, arbiter, key, options } = self;
         let found = read_collection(node, caller, *arbiter, key.clone(), options.clone()).await;
         let found = found.map_err(|failure| match &failure {
-            Failure::Invalid(reason) if !failure.is_denied() => {
-                Failure::Invalid(format!("{key} cannot be read whole: {reason}"))
-            }
+            Failure::Invalid(reason) => Failure::Invalid(format!("{key} cannot be read whole: {reason}")),
             _ => failure,
         })?;
         let Some((contents, expires_ms)) = found else { return Ok(None) };

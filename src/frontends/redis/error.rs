@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use kv_core::access::Denied;
 use kv_core::collection::{BLOB_BYTES_MAX, PageError, WRONG_TYPE};
 use kv_core::containment::Panic;
-use kv_core::request::{Failure, FailureKind};
+use kv_core::request::Failure;
 use kv_resp::Reply;
 
 /// An error message quotes at most this much client input.
@@ -115,7 +115,6 @@ fn describe_denial(denied: &Denied) -> String {
 }
 
 fn describe_failure(failure: &Failure) -> String {
-    let kind = FailureKind::of(failure);
     let code = match failure {
         Failure::Siblings { count } => {
             return format!(
@@ -123,14 +122,17 @@ fn describe_failure(failure: &Failure) -> String {
                  them with one. If one is not a string, set resp_siblings=newest on the bucket and write the key"
             );
         }
-        _ if kind == FailureKind::WrongType => return WRONG_TYPE.into(),
-        _ if kind == FailureKind::BucketFull => return CommandError::BucketFull.to_string(),
-        _ if kind == FailureKind::Denied => "NOPERM",
+        Failure::WrongType(_) => return WRONG_TYPE.into(),
+        Failure::BucketFull(_) => return CommandError::BucketFull.to_string(),
+        Failure::Denied(_) => "NOPERM",
         failure if failure.outcome_unknown() => "UNKNOWN",
         Failure::QuorumNotMet { .. }
         | Failure::Timeout { .. }
         | Failure::RingMayBeStale { .. }
         | Failure::Unavailable { .. }
+        | Failure::MissingPages { .. }
+        | Failure::CorruptPages { .. }
+        | Failure::ReadLimit { .. }
         | Failure::NotCovered { .. } => "NOREPLICAS",
         failure if failure.retryable() => "TRYAGAIN",
         _ => "ERR",

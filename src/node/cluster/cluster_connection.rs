@@ -120,7 +120,7 @@ impl ClusterConnection {
                 tokio::select! {
                     biased;
                     ending = refused_for_good(refused) => end_with(&end, ending),
-                    () = diverged => end_with(&end, Ending::DIVERGED),
+                    () = diverged => end_with(&end, Ending::Diverged),
                     () = has_room_again => end_with(&end, Ending::RoomAgain),
                 }
             });
@@ -297,7 +297,7 @@ impl Listener for ViewListeners {
     }
 
     fn diverged(&self) {
-        end_with(&self.end, Ending::DIVERGED);
+        end_with(&self.end, Ending::Diverged);
     }
 
     fn left(&self, view: &View) {

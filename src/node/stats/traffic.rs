@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kv_core::request::{Answer, Failure, FailureKind, Kind};
+use kv_core::request::{Answer, Failure, Kind};
 use kv_wire::sample::{LATENCY_BOUNDS_US, TrafficReport};
 
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ impl Traffic {
 /// An invalid request is the client's error.
 #[cold]
 fn is_server_fault(failure: &Failure) -> bool {
-    failure.retryable() || failure.outcome_unknown() || FailureKind::of(failure) == FailureKind::CorruptPages
+    failure.retryable() || failure.outcome_unknown()
 }
 
 #[cfg(test)]

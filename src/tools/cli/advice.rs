@@ -74,7 +74,10 @@ fn tree_advice(failure: &TreeFailure, coord: &str) -> Option<String> {
         TreeFailure::TooMany { .. } | TreeFailure::ShuttingDown => {
             "Retry, or select another node with --servers.".into()
         }
-        TreeFailure::Invalid { .. } | TreeFailure::Refused { .. } | TreeFailure::Change(_) => return None,
+        TreeFailure::Invalid { .. }
+        | TreeFailure::Denied { .. }
+        | TreeFailure::Refused { .. }
+        | TreeFailure::Change(_) => return None,
     };
     Some(advice)
 }

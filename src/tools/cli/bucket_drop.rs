@@ -153,9 +153,7 @@ async fn request(client: &Client, bucket: &str, only_checks: bool) -> Result<(),
     match client.request(None, ClientRequest::DropBucket { bucket: bucket.into(), only_checks }).await {
         Ok(_) => Ok(()),
         // The reason says what to do, and the general advice on an invalid request would mislead.
-        Err(ClientError::Failure(failure @ Failure::Invalid(_))) if !failure.is_denied() => {
-            Err(CliError::Usage(failure.to_string()))
-        }
+        Err(ClientError::Failure(failure @ Failure::Invalid(_))) => Err(CliError::Usage(failure.to_string())),
         Err(error) => Err(error.into()),
     }
 }

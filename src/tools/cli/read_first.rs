@@ -20,8 +20,8 @@ pub async fn read_current(client: &Client, key: &Name, bucket: &Name) -> Result<
         // A user who may only write still replaces the value, as with any other client.
         Err(ClientError::Failure(failure)) if failure.is_denied() => Ok(None),
         Err(
-            error
-            @ (ClientError::Connect { .. } | ClientError::Failure(Failure::Invalid(_) | Failure::TooLarge { .. })),
+            error @ (ClientError::Connect { .. }
+            | ClientError::Failure(Failure::Invalid(_) | Failure::WrongType(_) | Failure::TooLarge { .. })),
         ) => Err(error.into()),
         Err(error) => {
             note(format_args!("note: the read before the write failed ({error}); writing without a causal context"));

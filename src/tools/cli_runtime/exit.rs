@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use kv_client::servers::BadServers;
-use kv_client::{ClientError, Failure};
+use kv_client::ClientError;
 use kv_wire::tree::TreeFailure;
 use tokio::task::JoinError;
 
@@ -96,15 +96,8 @@ impl CliError {
         match error {
             error if error.outcome_unknown() => Exit::OutcomeUnknown,
             error if error.is_denied() => Exit::Denied,
-            ClientError::Failure(failure) => match failure {
-                Failure::Invalid(_)
-                | Failure::BadContext(_)
-                | Failure::TooLarge { .. }
-                | Failure::TooMany { .. }
-                | Failure::Outdated { .. }
-                | Failure::Siblings { .. } => Exit::Usage,
-                _ => Exit::QuorumNotMet,
-            },
+            ClientError::Failure(failure) if failure.retryable() => Exit::QuorumNotMet,
+            ClientError::Failure(_) => Exit::Usage,
             ClientError::Tree(TreeFailure::NoNode { .. }) => Exit::NotFound,
             ClientError::Tree(failure) if failure.retryable() => Exit::QuorumNotMet,
             ClientError::Tree(_) => Exit::Usage,
@@ -129,7 +122,7 @@ pub fn is_transient(error: &ClientError) -> bool {
 #[cfg(test)]
 mod tests {
     use kv_core::id::NodeId;
-    use kv_core::request::Kind;
+    use kv_core::request::{Failure, Kind};
 
     use super::*;
 

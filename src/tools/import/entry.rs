@@ -70,7 +70,7 @@ impl Value {
                 });
             }
             Data::Collection(contents) => contents,
-            Data::Large(_) => return Err(PageError::read_limit()),
+            Data::Large(_) => return Err(PageError::ReadLimit),
         };
         let normalized = kv_module_types::of(contents).map(|(module_type, blob)| module_type.contents(blob));
         let normalized = normalized.transpose().map_err(|error| PageError::Unreadable(error.to_string()))?;

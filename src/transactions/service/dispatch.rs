@@ -107,7 +107,7 @@ impl Groups for Transactions {
             )),
             other => other,
         });
-        let refusal = |reply: String| Failure::Invalid(reply.trim_start_matches("ERR ").into());
+        let refusal = |reply: String| Failure::parse(reply.trim_start_matches("ERR "));
         Box::pin(async move { indexes::change(&shards?, change, None).await?.map_err(refusal) })
     }
 

@@ -36,12 +36,10 @@ pub enum Abort {
 
 impl From<PageError> for Abort {
     fn from(error: PageError) -> Abort {
-        if error == PageError::read_limit() {
-            Abort::TooLarge
-        } else if error == PageError::time_limit() {
-            Abort::TooSlow
-        } else {
-            Abort::Read(error)
+        match error {
+            PageError::ReadLimit => Abort::TooLarge,
+            PageError::TimeLimit => Abort::TooSlow,
+            error => Abort::Read(error),
         }
     }
 }

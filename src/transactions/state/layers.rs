@@ -76,7 +76,11 @@ pub trait Checkpointed: Send + Sync {
 }
 
 pub fn describe_damage(error: &PageError) -> String {
-    if let PageError::Unreadable(reason) = error { reason.clone() } else { "stored data fails its checksum".into() }
+    match error {
+        PageError::Missing | PageError::Corrupt => "stored data fails its checksum".into(),
+        PageError::Unreadable(reason) => reason.clone(),
+        PageError::ReadLimit | PageError::TimeLimit => error.to_string(),
+    }
 }
 
 /// Returns the number of a channel's subscribers in the cluster, if that is known without a wait.

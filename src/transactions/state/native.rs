@@ -6,11 +6,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kv_core::access::Grants;
 use kv_core::bucket::{BlindWrite, Conflict};
 use kv_core::collection::{self, Environment, PageError};
-use kv_core::compat::bucket_full;
 use kv_core::id::{Epoch, StoreId};
 use kv_core::key::Key;
 use kv_core::listing::Cursor;
-use kv_core::request::{self, Answer, Condition, Edit, Edited, Failure, FailureKind, KeyState, Operation};
+use kv_core::request::{self, Answer, Condition, Edit, Edited, Failure, KeyState, Operation, bucket_full};
 use kv_core::value::{Record, Value};
 use kv_core::version::{Actor, Context};
 use kv_core::{blob, msgpack};
@@ -143,7 +142,7 @@ enum Error {
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Error {
-        if FailureKind::of(&failure) == FailureKind::ReadLimit {
+        if let Failure::ReadLimit { .. } = failure {
             return Error::Aborted(Abort::TooLarge);
         }
         PageError::of(&failure).map_or(Error::Refused(failure), |error| Error::Aborted(error.into()))

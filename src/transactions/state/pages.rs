@@ -26,11 +26,11 @@ impl PageSource for LimitedPages {
     fn page(&self, _: &Key, slot: u64) -> PageResult<Option<Bytes>> {
         let page = self.layers.page(&self.tree, slot)?;
         let earlier = self.bytes.fetch_add(page.as_ref().map_or(0, Bytes::len), Ordering::Relaxed);
-        if earlier > self.bytes_max { Err(PageError::read_limit()) } else { Ok(page) }
+        if earlier > self.bytes_max { Err(PageError::ReadLimit) } else { Ok(page) }
     }
 
     fn check_listed(&self, count: usize) -> PageResult<()> {
-        if count > self.bytes_max / ELEMENT_BYTES_MIN { Err(PageError::read_limit()) } else { Ok(()) }
+        if count > self.bytes_max / ELEMENT_BYTES_MIN { Err(PageError::ReadLimit) } else { Ok(()) }
     }
 }
 

@@ -2,12 +2,14 @@
 
 use kv_core::access::Denied;
 use kv_core::id::NodeId;
-use serde::{Deserialize, Serialize};
+use kv_core::request::{Failure, denial_reason};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::change::ChangeFailure;
 
 /// Nothing was changed, except possibly after `OutcomeUnknown`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+#[serde(remote = "Self")]
 pub enum TreeFailure {
     /// This node has no session with the service. Another node may have one.
     #[error("node {node} is not connected to the coordination service: {reason}")]
@@ -18,7 +20,7 @@ pub enum TreeFailure {
     /// The write may have happened, or may still happen.
     #[error("the outcome is unknown: {reason}")]
     OutcomeUnknown { reason: String },
-    /// An invalid path, name, property or combination of them, or a permission error.
+    /// An invalid path, name, property or combination of them.
     #[error("{reason}")]
     Invalid { reason: String },
     /// The znode does not exist, or the parent of the znode to create does not.
@@ -50,11 +52,39 @@ pub enum TreeFailure {
     /// The node is stopping.
     #[error("the node is stopping")]
     ShuttingDown,
+    /// The caller's user was removed or lacks a permission.
+    #[error("{}", Failure::Denied(reason.clone()))]
+    #[serde(skip)]
+    Denied { reason: String },
+}
+
+/// The protocol has `Denied` as the text of an `Invalid`.
+impl Serialize for TreeFailure {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self {
+            TreeFailure::Denied { .. } => {
+                TreeFailure::serialize(&TreeFailure::Invalid { reason: self.to_string() }, to)
+            }
+            _ => TreeFailure::serialize(self, to),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for TreeFailure {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<TreeFailure, D::Error> {
+        let failure = TreeFailure::deserialize(from)?;
+        if let TreeFailure::Invalid { reason } = &failure
+            && let Some(reason) = denial_reason(reason)
+        {
+            return Ok(TreeFailure::Denied { reason: reason.into() });
+        }
+        Ok(failure)
+    }
 }
 
 impl From<Denied> for TreeFailure {
     fn from(denied: Denied) -> TreeFailure {
-        TreeFailure::Invalid { reason: denied.told() }
+        TreeFailure::Denied { reason: denied.to_string() }
     }
 }
 
@@ -72,5 +102,18 @@ impl TreeFailure {
     /// Whether the cause is local to this node, so that the client should try another.
     pub fn is_of_this_node(&self) -> bool {
         matches!(self, TreeFailure::NotConnected { .. } | TreeFailure::TooMany { .. } | TreeFailure::ShuttingDown)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_denial_keeps_its_bytes() {
+        let denied = TreeFailure::Denied { reason: "no".into() };
+        let bytes = b"\x81\xa7Invalid\x91\xb1access denied: no";
+        assert_eq!(rmp_serde::to_vec(&denied).unwrap(), bytes);
+        assert_eq!(kv_core::msgpack::decode::<TreeFailure>(bytes).unwrap(), denied);
     }
 }

@@ -127,7 +127,7 @@ fn classify(result: Result<Answer, Failure>) -> Reply {
 /// The error kind under which reports count a failure.
 pub fn kind(failure: &Failure) -> &'static str {
     match failure {
-        Failure::Invalid(_) => "invalid",
+        Failure::Invalid(_) | Failure::Denied(_) | Failure::WrongType(_) | Failure::BucketFull(_) => "invalid",
         Failure::BadContext(_) => "bad context",
         Failure::TooLarge { .. } => "too large",
         Failure::TooMany { .. } => "too many siblings or context entries",
@@ -140,7 +140,10 @@ pub fn kind(failure: &Failure) -> &'static str {
         Failure::Overloaded { .. } => "overloaded",
         Failure::Moved { .. } => "moved",
         Failure::ShuttingDown => "shutting down",
-        Failure::Unavailable { .. } => "unavailable",
+        Failure::Unavailable { .. }
+        | Failure::MissingPages { .. }
+        | Failure::CorruptPages { .. }
+        | Failure::ReadLimit { .. } => "unavailable",
         Failure::NotCovered { .. } => "not covered",
     }
 }

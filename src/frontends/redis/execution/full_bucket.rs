@@ -4,8 +4,7 @@
 //! whole command, transaction or script.
 
 use bytes::Bytes;
-use kv_core::compat::bucket_full;
-use kv_core::request::{Change, Failure, Operation};
+use kv_core::request::{Change, Failure, Operation, bucket_full};
 use kv_node::NodeHandle;
 
 use super::scripts::declares_no_writes;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kv_core::allowance::TimeLimit;
-use kv_core::request::Failure;
+use kv_core::request::{Failure, time_limit};
 use kv_core::sync::lock;
 use kv_node::runtime::env::{Moment, now};
 
@@ -48,7 +48,7 @@ impl Budget {
         if self.reader.as_ref().is_some_and(|inbox| inbox.is_abandoned()) {
             return Err(abandoned());
         }
-        if self.elapsed() > self.time_max { Err(Failure::time_limit()) } else { Ok(()) }
+        if self.elapsed() > self.time_max { Err(time_limit()) } else { Ok(()) }
     }
 
     /// Runs a computation without side effects on this thread, which must be a worker.

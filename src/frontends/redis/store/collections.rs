@@ -109,7 +109,7 @@ impl Client {
         let replies = self.query(key, snapshot, one_command(key, "kv.dump", vec!["RESERVED".into()])).await?;
         match replies.first() {
             Some(Reply::Error(message)) if message != WRONG_TYPE => {
-                Err(Failure::Invalid(message.strip_prefix("ERR ").unwrap_or(message).into()))
+                Err(Failure::parse(message.strip_prefix("ERR ").unwrap_or(message)))
             }
             reply => Ok(reply.and_then(Dump::from_reply)),
         }

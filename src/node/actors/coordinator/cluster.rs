@@ -216,6 +216,7 @@ impl ClusterView {
     pub fn refusal(&self, store: StoreId, error: &ReplicaError) -> Failure {
         match error {
             ReplicaError::Overloaded(limit) => overloaded(limit),
+            ReplicaError::MissingPages => Failure::MissingPages { node: self.node_of(store) },
             error => Failure::Unavailable { node: self.node_of(store), reason: error.to_string() },
         }
     }

@@ -74,7 +74,7 @@ impl RequestMetrics {
             let failed = match result {
                 Ok(_) => String::new(),
                 // The reason may quote the key or a value.
-                Err(Failure::Invalid(_)) => "; failed: the request was refused".into(),
+                Err(failure) if failure.is_refusal() => "; failed: the request was refused".into(),
                 Err(failure) => format!("; failed: {failure}"),
             };
             let others =

@@ -125,5 +125,6 @@ pub(super) fn replica_error(error: PageError) -> ReplicaError {
         PageError::Missing => ReplicaError::MissingPages,
         PageError::Corrupt => ReplicaError::Malformed(error.to_string()),
         PageError::Unreadable(reason) => ReplicaError::Unreadable(reason),
+        PageError::ReadLimit | PageError::TimeLimit => ReplicaError::Unreadable(error.to_string()),
     }
 }

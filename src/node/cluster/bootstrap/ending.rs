@@ -30,10 +30,18 @@ pub enum Ending {
         /// The latest start number that the cluster has seen.
         seen: u64,
     },
-    /// The coordination service was forcibly recovered or, with generation 0, has continued from old volume snapshots.
-    /// The node rejoins it and keeps its data.
-    #[error("the coordination service {}; this node is rejoining it", describe_recovery(*generation))]
+    /// The coordination service was forcibly recovered. The node rejoins it and keeps its data.
+    #[error(
+        "the coordination service was forcibly recovered and is at generation {generation}; this node is rejoining it"
+    )]
     Recovered { generation: u32 },
+    /// The coordination service has continued from old volume snapshots, and contradicts this node's metadata. The node
+    /// rejoins it and keeps its data.
+    #[error(
+        "the coordination service lacks metadata that this node has, as after a restore of volume snapshots; this \
+         node is rejoining it"
+    )]
+    Diverged,
     /// The store or the coordination log failed when the disk filled up, and there is free space again.
     #[error("the disk has free space again; this node is restarting to reopen its storage and accept writes")]
     RoomAgain,
@@ -51,18 +59,7 @@ pub enum Ending {
     GiveUp(String),
 }
 
-fn describe_recovery(generation: u32) -> String {
-    match generation {
-        0 => "lacks metadata that this node has, as after a restore of volume snapshots".into(),
-        _ => format!("was forcibly recovered and is at generation {generation}"),
-    }
-}
-
 impl Ending {
-    /// This node's metadata contradicts the cluster's. A released enum cannot gain a variant, and no forced recovery
-    /// has this generation.
-    pub(crate) const DIVERGED: Ending = Ending::Recovered { generation: 0 };
-
     /// Prepares the data directory for a restart. `fresh` is a random ID to use if the store is replaced. Returns
     /// `false`, leaving the directory untouched, if the node must not restart.
     ///
@@ -71,7 +68,7 @@ impl Ending {
         match self {
             Ending::RolledBack { .. } => home.set_aside_old_copy(fresh)?,
             // The Raft replica discards its own state, if necessary.
-            &Ending::DIVERGED => home.save_ring(&discard_membership(&home.load_ring().unwrap_or_default()))?,
+            Ending::Diverged => home.save_ring(&discard_membership(&home.load_ring().unwrap_or_default()))?,
             Ending::Recovered { generation } => home.rejoin_coordination(*generation)?,
             Ending::RoomAgain | Ending::Covered => {}
             Ending::Left { .. } | Ending::GiveUp(_) => return Ok(false),
@@ -84,7 +81,9 @@ impl Ending {
         match self {
             Ending::Left { .. } | Ending::Covered => log::info!("{self}"),
             Ending::RoomAgain => log::warn!("{self}"),
-            Ending::RolledBack { .. } | Ending::Recovered { .. } | Ending::GiveUp(_) => log::error!("{self}"),
+            Ending::RolledBack { .. } | Ending::Recovered { .. } | Ending::Diverged | Ending::GiveUp(_) => {
+                log::error!("{self}")
+            }
         }
     }
 

@@ -57,9 +57,15 @@ impl RefusedKeys {
     pub fn add(&mut self, key: &Key, error: ClientError) -> Result<(), CliError> {
         let concerns_key = matches!(
             error,
-            ClientError::Failure(Failure::Invalid(_) | Failure::TooLarge { .. } | Failure::TooMany { .. })
+            ClientError::Failure(
+                Failure::Invalid(_)
+                    | Failure::WrongType(_)
+                    | Failure::BucketFull(_)
+                    | Failure::TooLarge { .. }
+                    | Failure::TooMany { .. }
+            )
         );
-        if !concerns_key || error.is_denied() || self.0 >= REFUSED_KEYS_MAX {
+        if !concerns_key || self.0 >= REFUSED_KEYS_MAX {
             return Err(error.into());
         }
         note(format_args!("error: cannot restore {key}: {error}"));

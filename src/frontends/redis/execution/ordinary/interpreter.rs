@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::containment::{self, contain};
-use kv_core::request::{Failure, KeyState, Setting};
+use kv_core::request::{Failure, KeyState, Setting, time_limit};
 use kv_resp::Reply;
 
 use super::key_script::Scripts;
@@ -45,14 +45,14 @@ fn run_program(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Resu
     let replies = evaluate(steps.iter(), &mut entry, mode, reply_bytes_max)?;
     let encoded = encode_replies(&replies)?;
     if !matches!(replies[..], [Reply::Incomplete(_)]) {
-        allowance::conclude(|| entry.commit(state)).map_err(|_| Failure::time_limit())??;
+        allowance::conclude(|| entry.commit(state)).map_err(|_| time_limit())??;
     }
     Ok(encoded)
 }
 
 fn spend(cost: usize) -> Result<(), Failure> {
     // After the end of an allowance, the caller discards the failure and runs the program again.
-    allowance::spend(cost).map_err(|_| Failure::time_limit())
+    allowance::spend(cost).map_err(|_| time_limit())
 }
 
 /// As in Redis, a step that replies an error does not stop the others. The caller discards `entry` after a failure or

@@ -73,7 +73,7 @@ pub fn fails_whole_request(failure: &Failure, began: Moment, client: &Client) ->
     // A refusal concerns the first command, also one at its time limit. After a wait for the leader, the others would
     // each wait as long again.
     let was_slow = began.elapsed() >= client.node().config.node.timing.request_timeout();
-    failure.outcome_unknown() || was_slow && !matches!(failure, Failure::Invalid(_))
+    failure.outcome_unknown() || was_slow && !failure.is_refusal()
 }
 
 /// Sends the step that `encode` makes of `calls` again, for as long as its scripts lack inputs or need another shard.

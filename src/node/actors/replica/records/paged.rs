@@ -106,7 +106,7 @@ impl RecordStore {
     /// The pages of the key's newest record could not be read. Makes the record corrupt, so that it is repaired.
     pub fn on_lost_pages(&mut self, turn: &mut Turn, slot: CacheIndex, key: &Key, error: PageError) -> ReplicaError {
         // After a failed write, the engine may have the pages of a record that it does not have.
-        if !matches!(error, PageError::Unreadable(_)) && !self.cache.overrides_engine(slot) {
+        if matches!(error, PageError::Missing | PageError::Corrupt) && !self.cache.overrides_engine(slot) {
             let invalid = CachedRecord::found(self.cache.newest(slot).record.as_deref().map(Record::invalidated));
             self.write_with_pages(turn, slot, invalid, Some(PageChanges::none(key.clone())));
             let stored = self.key(slot).clone();
