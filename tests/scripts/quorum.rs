@@ -90,7 +90,7 @@ impl Quorum {
         let sizes = cluster.sizes(command, write_sizes)?;
         let coordinator = store(command.option("coordinator", 'A')?)?;
         let live = |store| !self.down.contains(&store);
-        let (machine, actions) = WriteMachine::start(sizes, cluster.route().into(), coordinator, &live)
+        let (machine, actions) = WriteMachine::start(sizes.n, sizes, cluster.route().into(), coordinator, &live)
             .map_err(|short| format!("refused, {}", shortfall('w', &short)))?;
         let answer = write_actions(&machine, coordinator, &actions);
         self.flight = Some(Flight::Write(machine));

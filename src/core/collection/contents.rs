@@ -16,7 +16,7 @@ pub enum Contents {
     List(Vec<Bytes>),
 }
 
-/// The types that [`Contents`] can hold. This is the `Kind` of the public API, which cannot gain variants.
+/// The types that [`Contents`] can hold.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum ContentsKind {
     Hash = 1,

@@ -59,8 +59,6 @@ pub struct PartitionState {
     pub role: Role,
 }
 
-pub use PartitionState as Known;
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Judgement {
     Serve,

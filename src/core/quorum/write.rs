@@ -78,8 +78,8 @@ pub type Live<'a> = &'a dyn Fn(StoreId) -> bool;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteMachine {
     sizes: QuorumSizes,
-    /// The length of the list of primaries that `sizes` are for. `None` if they apply to any.
-    listed: Option<usize>,
+    /// The length of the list of primaries that `sizes` are for.
+    listed: usize,
     n_max: u8,
     route: Arc<Route>,
     coordinator: StoreId,
@@ -96,34 +96,16 @@ pub struct WriteMachine {
 impl WriteMachine {
     /// Plans a write along `route`. `coordinator` is a primary or, in a sloppy write with no reachable primary, a
     /// fallback. Fails without sending anything if too few nodes are `live`.
+    ///
+    /// A set of another size gets resized quorums, for up to `n_max` primaries.
     pub fn start(
-        sizes: QuorumSizes,
-        route: Arc<Route>,
-        coordinator: StoreId,
-        live: Live,
-    ) -> Result<(WriteMachine, Vec<WriteAction>), Shortfall> {
-        WriteMachine::plan(None, sizes, route, coordinator, live)
-    }
-
-    /// Like [`WriteMachine::start`], but resizes the quorums for a set of another size, up to `n_max` primaries.
-    pub fn start_up_to(
         n_max: u8,
         sizes: QuorumSizes,
         route: Arc<Route>,
         coordinator: StoreId,
         live: Live,
     ) -> Result<(WriteMachine, Vec<WriteAction>), Shortfall> {
-        WriteMachine::plan(Some(n_max), sizes, route, coordinator, live)
-    }
-
-    fn plan(
-        n_max: Option<u8>,
-        sizes: QuorumSizes,
-        route: Arc<Route>,
-        coordinator: StoreId,
-        live: Live,
-    ) -> Result<(WriteMachine, Vec<WriteAction>), Shortfall> {
-        let (listed, n_max) = (n_max.map(|_| route.owners.len()), n_max.unwrap_or(sizes.n));
+        let listed = route.owners.len();
         let shares = shares(&route, n_max);
         let mut machine = WriteMachine {
             sizes,
@@ -267,7 +249,7 @@ impl WriteMachine {
             Set::Owners => &self.route.owners,
             Set::Others => &self.route.others,
         };
-        self.listed.map_or(self.sizes, |listed| self.sizes.for_list(listed, list.len(), self.n_max))
+        self.sizes.for_list(self.listed, list.len(), self.n_max)
     }
 
     /// The stores that have persisted the write.

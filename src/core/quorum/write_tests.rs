@@ -147,7 +147,8 @@ struct Observed {
 impl Observed {
     fn start(setting: Setting) -> Result<Observed, Shortfall> {
         let live = |store| setting.live.contains(&store);
-        let (machine, actions) = WriteMachine::start(setting.sizes, setting.route.clone(), setting.coordinator, &live)?;
+        let (machine, actions) =
+            WriteMachine::start(setting.sizes.n, setting.sizes, setting.route.clone(), setting.coordinator, &live)?;
         let [WriteAction::Mint { hint }] = actions[..] else { panic!("a write begins with the minting: {actions:?}") };
         let sent = BTreeMap::from([(setting.coordinator, hint)]);
         let (held, failed) = (BTreeMap::new(), BTreeSet::new());
@@ -320,7 +321,7 @@ proptest! {
     #[test]
     fn refuses_only_the_impossible(setting in setting()) {
         let live = |store| setting.live.contains(&store);
-        let start = WriteMachine::start(setting.sizes, setting.route.clone(), setting.coordinator, &live);
+        let start = WriteMachine::start(setting.sizes.n, setting.sizes, setting.route.clone(), setting.coordinator, &live);
         let Stock { displaced, given_up, .. } = Stock::of(&setting);
         let possible_in = |set: &BTreeSet<StoreId>| {
             let able = set.iter().filter(|owner| setting.live.contains(owner) && Some(**owner) != displaced);
@@ -430,7 +431,7 @@ const OWNERS: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
 
 fn strict_all() -> WriteMachine {
     let sizes = QuorumSizes { n: 3, needed: 3, primaries: 3, sloppy: false };
-    WriteMachine::start(sizes, at_rest().into(), OWNERS[0], &|_| true).expect("all are live").0
+    WriteMachine::start(sizes.n, sizes, at_rest().into(), OWNERS[0], &|_| true).expect("all are live").0
 }
 
 fn at_rest() -> Route {
@@ -454,7 +455,8 @@ fn the_injected_bug_skips_the_quorum_of_the_old_primaries() {
     let route = Arc::new(Route { others: [4, 5, 3].map(StoreId).to_vec(), ..at_rest() });
     let answered = || {
         let sizes = QuorumSizes { n: 3, needed: 2, primaries: 0, sloppy: true };
-        let (mut write, _) = WriteMachine::start(sizes, route.clone(), OWNERS[0], &|_| true).expect("all are live");
+        let (mut write, _) =
+            WriteMachine::start(sizes.n, sizes, route.clone(), OWNERS[0], &|_| true).expect("all are live");
         write.on_minted();
         [4, 5].into_iter().flat_map(|store| write.on_stored(StoreId(store), true)).count()
     };
@@ -471,7 +473,7 @@ fn an_ordered_write_waits_for_a_live_primary_although_a_fallback_has_answered() 
     let (owners, strangers) = (vec![own, slow, down], vec![fallback]);
     let route = Route { partition: Partition(0), since: Epoch::default(), owners, others: vec![], strangers };
     let (sizes, live) = (QuorumSizes { n: 3, needed: 2, primaries: 0, sloppy: true }, |store| store != down);
-    let (mut machine, _) = WriteMachine::start(sizes, Arc::new(route), own, &live).unwrap();
+    let (mut machine, _) = WriteMachine::start(sizes.n, sizes, Arc::new(route), own, &live).unwrap();
     machine.prefers_primaries = true;
     machine.on_minted();
     machine.on_stored(own, true);
@@ -497,7 +499,7 @@ fn each_set_has_its_own_majority() {
     ] {
         let n = first.0 as u8;
         let sizes = QuorumSizes { n, needed: n / 2 + 1, primaries: n / 2 + 1, sloppy: false };
-        let (mut write, _) = WriteMachine::start_up_to(n_max, sizes, route(first), StoreId(1), &|_| true).unwrap();
+        let (mut write, _) = WriteMachine::start(n_max, sizes, route(first), StoreId(1), &|_| true).unwrap();
         write.on_minted();
         write.rebase(route(then), &|_| true);
         let answered =

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{Change, Condition, Edit, Edited, Failure, Interpret, Lifetime, Operation, Setting, Value};
 use crate::bucket::OnSiblings;
 use crate::collection::merge::{self, Counter, TtlRegister};
-use crate::collection::{self, Collection, ContentsKind, Environment, Kind, PageError};
+use crate::collection::{self, Collection, Environment, Kind, PageError};
 use crate::key::Key;
 use crate::limits::Limits;
 use crate::mutant;
@@ -119,14 +119,7 @@ impl KeyState {
     }
 
     /// The type of the value, if clients that are blocked on it should try again once it is written.
-    pub fn kind_to_wake(&self) -> Option<ContentsKind> {
-        [ContentsKind::List, ContentsKind::SortedSet]
-            .into_iter()
-            .find(|kind| self.any_kind_to_wake() == Some((*kind).into()))
-    }
-
-    /// Likewise, including streams.
-    pub fn any_kind_to_wake(&self) -> Option<Kind> {
+    pub fn kind_to_wake(&self) -> Option<Kind> {
         let CollectionState { changed, wakes_waiters, .. } = &self.collections;
         let collection = changed.as_ref().filter(|_| *wakes_waiters)?;
         match collection.kind() {

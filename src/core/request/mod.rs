@@ -11,7 +11,6 @@ use bytes::Bytes;
 pub use edit::{Change, Condition, Edit, Edited, Interpret, Lifetime, Setting};
 pub use failure::{Failure, bucket_full, time_limit};
 pub use key_state::KeyState;
-pub use key_state::KeyState as Held;
 use serde::{Deserialize, Serialize};
 pub use wire::denial_reason;
 

@@ -85,13 +85,9 @@ struct Claim {
 }
 
 impl Fence {
-    /// No write may be in flight for longer than `memory`. Every `now` is measured from this call.
-    pub fn new(memory: Duration) -> Fence {
-        Fence::after_restart(memory, 0)
-    }
-
-    /// The fence of a replica that granted ballots up to `ceiling` before it restarted.
-    pub fn after_restart(memory: Duration, ceiling: Timestamp) -> Fence {
+    /// No write may be in flight for longer than `memory`. Every `now` is measured from this call. The replica granted
+    /// ballots up to `ceiling` before it restarted.
+    pub fn new(memory: Duration, ceiling: Timestamp) -> Fence {
         Fence {
             memory,
             claims: HashMap::default(),
@@ -223,7 +219,7 @@ mod tests {
 
     #[test]
     fn a_lock_lasts_until_the_proposal_the_release_or_the_timeout() {
-        let (mut fence, key) = (Fence::new(MEMORY), key("k"));
+        let (mut fence, key) = (Fence::new(MEMORY, 0), key("k"));
         assert_eq!(fence.grant(&key, request(5, A), at(0)), Ok(()));
         assert!(fence.admits(&key, 5, at(0)), "a repair of the proposed value");
         assert_eq!(fence.grant(&key, request(6, B), at(0)), Err(5));
@@ -238,7 +234,7 @@ mod tests {
     #[test]
     fn a_retained_claim_ends_with_a_newer_command_or_a_rival_in_its_partition() {
         let stored = |name, partition| Key::bare(name).stored(Partition(partition));
-        let (mut fence, key) = (Fence::new(MEMORY), stored("k", 1));
+        let (mut fence, key) = (Fence::new(MEMORY, 0), stored("k", 1));
         fence.grant(&key, request(5, A), at(0)).unwrap();
         fence.grant(&stored("other", 1), request(6, A), at(20)).unwrap();
         fence.grant(&stored("other", 2), request(7, B), at(40)).unwrap();
@@ -251,9 +247,9 @@ mod tests {
 
     #[test]
     fn promises_outlive_their_claims_and_a_restart() {
-        let (mut running, key) = (Fence::new(MEMORY), key("k"));
+        let (mut running, key) = (Fence::new(MEMORY, 0), key("k"));
         running.grant(&key, request(9, B), at(0)).unwrap();
-        for mut fence in [running, Fence::after_restart(MEMORY, 9)] {
+        for mut fence in [running, Fence::new(MEMORY, 9)] {
             assert_eq!(fence.grant(&key, request(8, A), at(20)), Err(9));
             assert_eq!([fresh(8), retained(8)].map(|ballot| fence.accept(&key, ballot, A, 0)), [Decision::Fenced; 2]);
             assert_eq!(fence.accept(&key, fresh(10), A, 0), Decision::Accept);
@@ -262,14 +258,14 @@ mod tests {
 
     #[test]
     fn a_ballot_from_a_wrong_clock_does_not_affect_other_keys() {
-        let mut fence = Fence::new(MEMORY);
+        let mut fence = Fence::new(MEMORY, 0);
         fence.grant(&key("a"), ClaimRequest { is_plausible: false, ..request(1 << 60, A) }, at(0)).unwrap();
         assert_eq!(fence.grant(&key("b"), request(5, A), at(20)), Ok(()));
     }
 
     #[test]
     fn only_the_newest_claim_writes() {
-        let mut fence = Fence::new(MEMORY);
+        let mut fence = Fence::new(MEMORY, 0);
         let key = key("k");
         fence.grant(&key, request(5, A), at(20)).unwrap();
         assert_eq!(fence.grant(&key, ClaimRequest { written: 7, ..request(6, B) }, at(21)), Err(7));
@@ -279,7 +275,7 @@ mod tests {
 
     #[test]
     fn who_has_not_claimed_here_passes_unless_a_newer_claim_may_be_forgotten() {
-        let (mut fence, key) = (Fence::new(MEMORY), key("k"));
+        let (mut fence, key) = (Fence::new(MEMORY, 0), key("k"));
         assert!(!fence.admits(&key, 5, at(9)), "claimed before the replica began");
         assert!(fence.admits(&key, 5, at(10)));
         fence.grant(&key, request(5, A), at(10)).unwrap();
@@ -288,7 +284,7 @@ mod tests {
 
     #[test]
     fn claims_are_forgotten_when_their_writes_are_over() {
-        let (mut fence, (one, other)) = (Fence::new(MEMORY), (key("one"), key("other")));
+        let (mut fence, (one, other)) = (Fence::new(MEMORY, 0), (key("one"), key("other")));
         fence.grant(&one, request(5, A), at(20)).unwrap();
         fence.grant(&other, request(6, A), at(30)).unwrap();
         assert_eq!((fence.claimed(&one), fence.claimed(&other)), (0, 6));

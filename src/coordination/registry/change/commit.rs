@@ -22,24 +22,14 @@ use crate::tree::{Change, CreateMode};
 /// Starts a rebalance from the staged actions, provided that they are still at `version`. `force` overrides the
 /// refusals that allow it, and `through` is the node that handles the request.
 ///
+/// Only the stores' `reports` show the new voters of moving shards.
+///
 /// During a rebalance, only removals of nodes that are down can be committed. They amend the running rebalance.
 ///
 /// # Errors
 /// [`Error::Change`] if another rebalance is running, the staged actions have changed, or the plan is refused.
 #[boxed]
 pub async fn commit(
-    session: &dyn Session,
-    version: u64,
-    force: bool,
-    through: NodeId,
-    now_ms: u64,
-) -> Result<ChangeRecord, Error> {
-    commit_with_reports(session, version, force, through, &[], now_ms).await
-}
-
-/// Like [`commit`], but also counts the new voters of moving shards, which only the stores' `reports` show.
-#[boxed]
-pub async fn commit_with_reports(
     session: &dyn Session,
     version: u64,
     force: bool,

@@ -12,18 +12,13 @@ use crate::api::Session;
 use crate::tree::Change;
 
 /// Marks a store as forgotten and returns its node. The store is rejected from then on, and nothing waits for its data.
-/// A store with partitions must first be removed, or be in the process of removal.
+/// A store with partitions must first be removed, or be in the process of removal. Only the stores' `reports` show
+/// the new voters of moving shards.
 ///
 /// # Errors
 /// [`Error::Invalid`] if the store is unknown, live or still an owner, or has the last copy of some data.
 #[boxed]
-pub async fn forget(session: &dyn Session, store: StoreId, now_ms: u64) -> Result<NodeId, Error> {
-    forget_with_reports(session, store, &[], now_ms).await
-}
-
-/// Like [`forget`], but also counts the new voters of moving shards, which only the stores' `reports` show.
-#[boxed]
-pub async fn forget_with_reports(
+pub async fn forget(
     session: &dyn Session,
     store: StoreId,
     reports: &[StoreReport],

@@ -36,9 +36,9 @@ mod shards;
 mod situation;
 mod staging;
 
-pub use commit::{commit, commit_with_reports, turn_back};
+pub use commit::{commit, turn_back};
 pub use drive::{Driven, advance_once};
-pub use forget::{forget, forget_with_reports};
+pub use forget::forget;
 pub use marks::{confirm_unsynced, report_arrived, report_drained, report_emptied, report_unsynced};
 pub use next::{Next, Settings, next};
 pub use records::{ChangeRecord, MemberChange, PlanRecord, Terms, TransferRecord};

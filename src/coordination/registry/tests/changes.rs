@@ -129,7 +129,7 @@ impl Nodes {
         for action in actions {
             version = stage(self.any(), action.clone()).await?.version;
         }
-        commit(self.any(), version, true, n(1), self.now_ms).await
+        commit(self.any(), version, true, n(1), &[], self.now_ms).await
     }
 }
 
@@ -182,7 +182,7 @@ async fn a_guest_joins() {
     let joins = plan.nodes.iter().find(|node| node.node == n(4)).unwrap();
     assert_eq!((joins.owned, joins.arriving.len(), joins.standing), ((0, 12), 12, (Standing::Guest, Standing::Owner)));
 
-    let change = commit(nodes.any(), 1, false, n(2), 5).await.unwrap();
+    let change = commit(nodes.any(), 1, false, n(2), &[], 5).await.unwrap();
     assert_eq!((change.number, change.origin, change.through), (1, Origin::Operator, n(2)));
     assert!(nodes.view().await.staged.record.actions.is_empty());
     let view = nodes.settle().await;
@@ -231,10 +231,12 @@ async fn of_two_operators_one_wins() {
     let (one, other) = (&*nodes.sessions[&n(1)], &*nodes.sessions[&n(2)]);
     let first = stage(one, Action::Join { node: n(4) }).await.unwrap();
     let second = stage(other, Action::Join { node: n(5) }).await.unwrap();
-    let looked_at_less = failure(commit(one, first.version, false, n(1), 1).await);
+    let looked_at_less = failure(commit(one, first.version, false, n(1), &[], 1).await);
     assert_eq!(looked_at_less, ChangeFailure::PlanChanged { expected: first.version, found: second.version });
-    let both =
-        tokio::join!(commit(one, second.version, false, n(1), 1), commit(other, second.version, false, n(2), 1),);
+    let both = tokio::join!(
+        commit(one, second.version, false, n(1), &[], 1),
+        commit(other, second.version, false, n(2), &[], 1),
+    );
     let (winner, loser) = match both {
         (Ok(winner), loser) => (winner, failure(loser)),
         (loser, winner) => (winner.unwrap(), failure(loser)),
@@ -243,20 +245,20 @@ async fn of_two_operators_one_wins() {
     assert_eq!(loser, told);
     // Staging is still allowed, but committing is not.
     let third = stage(one, Action::Leave { node: n(1) }).await.unwrap();
-    assert_eq!(failure(commit(one, third.version, true, n(1), 1).await), told);
+    assert_eq!(failure(commit(one, third.version, true, n(1), &[], 1).await), told);
     assert_eq!(clear(one).await.unwrap().actions, []);
     let empty = nodes.settle().await.staged.version;
-    assert_eq!(failure(commit(one, empty, true, n(1), 1).await), ChangeFailure::Refused(vec![Refusal::Nothing]));
+    assert_eq!(failure(commit(one, empty, true, n(1), &[], 1).await), ChangeFailure::Refused(vec![Refusal::Nothing]));
 }
 
 #[tokio::test]
 async fn some_refusals_can_be_forced() {
     let nodes = Nodes::new(3).await;
     let version = stage(nodes.any(), Action::Leave { node: n(3) }).await.unwrap().version;
-    let refused = failure(commit(nodes.any(), version, false, n(1), 1).await);
+    let refused = failure(commit(nodes.any(), version, false, n(1), &[], 1).await);
     let fewer = Refusal::FewerOwners { before: 3, after: 2, replication: 3 };
     assert!(matches!(&refused, ChangeFailure::Refused(refusals) if refusals.contains(&fewer)), "{refused:?}");
-    commit(nodes.any(), version, true, n(1), 1).await.unwrap();
+    commit(nodes.any(), version, true, n(1), &[], 1).await.unwrap();
     assert_eq!(owned(&nodes.settle().await), [(1, 16), (2, 16)].into());
 }
 
@@ -377,14 +379,14 @@ async fn a_node_that_is_down_for_long_is_removed_alone() {
     // The node returns as a guest, and may hand off data that only it has.
     nodes.restart(5, 2).await.unwrap();
     assert_eq!(standing(&nodes.settle().await, 0x105), Some(Standing::Guest));
-    let alive = forget(nodes.any(), store(0x105), 1).await;
+    let alive = forget(nodes.any(), store(0x105), &[], 1).await;
     assert!(matches!(alive, Err(Error::Invalid { .. })), "{alive:?}");
     nodes.kill(5).await;
-    assert_eq!(forget(nodes.any(), store(0x105), 1).await, Ok(n(5)));
+    assert_eq!(forget(nodes.any(), store(0x105), &[], 1).await, Ok(n(5)));
     assert_eq!(standing(&nodes.view().await, 0x105), None);
     let verdict = Verdict::Forgotten { store: store(0x105) };
     assert_eq!(nodes.restart(5, 3).await, Err(verdict.into()));
-    assert!(matches!(forget(nodes.any(), store(1), 1).await, Err(Error::Invalid { .. })), "it owns partitions");
+    assert!(matches!(forget(nodes.any(), store(1), &[], 1).await, Err(Error::Invalid { .. })), "it owns partitions");
 }
 
 #[tokio::test]

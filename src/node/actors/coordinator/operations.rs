@@ -153,9 +153,8 @@ impl Operations {
             Placement::Remote(targets) => return Ok(self.forward(header, ForwardOp::new(job, targets))),
             Placement::AwaitRing(epoch) => return Ok(self.await_ring(header, job, epoch)),
         }
-        let (mut machine, actions) =
-            WriteMachine::start_up_to(n_max, sizes, header.route.clone(), own, &self.cluster.live())
-                .map_err(|shortfall| self.cluster.failure(&header, Kind::Write, shortfall))?;
+        let (mut machine, actions) = WriteMachine::start(n_max, sizes, header.route.clone(), own, &self.cluster.live())
+            .map_err(|shortfall| self.cluster.failure(&header, Kind::Write, shortfall))?;
         machine.prefers_primaries = job.source.is_round();
         let hint = actions.iter().find_map(|action| match action {
             WriteAction::Mint { hint } => *hint,

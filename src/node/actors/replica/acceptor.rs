@@ -42,7 +42,7 @@ pub(super) struct StoreVerdict {
 
 impl Acceptor {
     pub fn open(parts: &ReplicaParts, arbiter: usize) -> Acceptor {
-        let fence = Fence::after_restart(2 * parts.request_timeout, BallotCeiling::load(parts));
+        let fence = Fence::new(2 * parts.request_timeout, BallotCeiling::load(parts));
         Acceptor { fence, ceiling: BallotCeiling::default(), started: now(), arbiter, env: parts.env.clone() }
     }
 

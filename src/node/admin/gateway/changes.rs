@@ -31,8 +31,7 @@ impl Gateway {
             ChangeRequest::Plan => ChangeAnswer::Plan(change::plan_report(&current(session).await?)),
             ChangeRequest::Commit { version, force } => {
                 let reports = self.survey_moving_shards().await;
-                let record =
-                    change::commit_with_reports(session, version, force, self.node, &reports, self.wall_ms()).await?;
+                let record = change::commit(session, version, force, self.node, &reports, self.wall_ms()).await?;
                 let replicas = record
                     .moves()
                     .into_values()
@@ -46,7 +45,7 @@ impl Gateway {
             ChangeRequest::Progress => progress(session).await?,
             ChangeRequest::Forget { store } => {
                 let reports = self.survey_moving_shards().await;
-                let node = change::forget_with_reports(session, store, &reports, self.wall_ms()).await?;
+                let node = change::forget(session, store, &reports, self.wall_ms()).await?;
                 ChangeAnswer::Forgotten { store, node }
             }
             ChangeRequest::AutoRemove { after_ms } => {

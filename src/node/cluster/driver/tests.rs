@@ -64,7 +64,7 @@ async fn join(silent: &[u32], looks: usize) -> (Duration, u64) {
     let before = until(&**operator, guest).await.ring.epoch;
     let version = change::stage(&**operator, Action::Join { node: NodeId(4) }).await.unwrap().version;
     let begun: Moment = now();
-    change::commit(&**operator, version, false, NodeId(1), 1).await.unwrap();
+    change::commit(&**operator, version, false, NodeId(1), &[], 1).await.unwrap();
     let view = until(&**operator, |view| view.change.is_some() && view.running().is_none()).await;
     assert_eq!(view.present(NodeId(4)).map(|member| member.standing), Some(Standing::Owner));
     let owned = view.ring.named_slices().iter().filter(|slice| slice.owners.contains(&StoreId(4))).count();

@@ -250,7 +250,7 @@ async fn a_member_without_partitions_is_reported_until_staged() {
     assert!(found.change.is_none() && found.staged.len() == 1);
 
     let version = registry::read(session).await.unwrap().staged.version;
-    change::commit(session, version, false, ASKED, 5).await.unwrap();
+    change::commit(session, version, false, ASKED, &[], 5).await.unwrap();
     let found = report().await;
     assert_eq!((found.change.unwrap().number, found.staged.len()), (1, 0));
 }
