@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use kv_core::compat::Bucket;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::ring::{Member, Ring};
@@ -68,7 +67,6 @@ struct State {
 /// An immutable ring with links to its members.
 pub(crate) struct View {
     pub report: Arc<RingReport>,
-    buckets: BTreeMap<String, Bucket>,
     members: BTreeMap<StoreId, Arc<Link>>,
     /// The addresses that the application gave. A last resort, because the members' advertised addresses may be
     /// unreachable from here.
@@ -242,13 +240,12 @@ impl View {
             reusable.cloned().unwrap_or_else(|| links.open(&member.address, Some(member), rng))
         };
         let members = report.ring.members().iter().map(|member| (member.store, link_to(member))).collect();
-        let buckets = report.buckets.iter().cloned().collect();
         let is_near = |member: &&Member| links.settings.zone.as_ref() == Some(&member.zone);
         let mut near = BTreeSet::from_iter(report.ring.members().iter().filter(is_near).map(|member| member.store));
         if near.len() == report.ring.members().len() {
             near.clear();
         }
-        View { report: Arc::new(report), buckets, members, seeds, near, routes: Mutex::default() }
+        View { report: Arc::new(report), members, seeds, near, routes: Mutex::default() }
     }
 
     async fn update_hints(&self, link: &Link, deadline: Instant) {
@@ -260,7 +257,7 @@ impl View {
         {
             self.avoid(&|node| nodes.get(&node).is_some_and(|impairment| impairment.fitness().is_avoided()));
         }
-        if self.buckets.values().any(Bucket::is_transactional)
+        if self.report.buckets.values().any(|bucket| bucket.transactions)
             && let Some(ClientResponse::ShardRoutes(routes)) =
                 link.ask_optional(ClientRequest::ShardRoutes, deadline).await
         {
@@ -342,7 +339,7 @@ impl View {
 
     /// The request's effective N.
     fn replicas(&self, key: &Key, n: Option<u8>) -> u8 {
-        let bucket = std::str::from_utf8(&key.bucket).ok().and_then(|name| self.buckets.get(name));
+        let bucket = std::str::from_utf8(&key.bucket).ok().and_then(|name| self.report.buckets.get(name));
         let most = bucket.and_then(|b| b.n).unwrap_or(self.report.ring.replication);
         n.unwrap_or(most).clamp(1, most.max(1))
     }

@@ -34,13 +34,12 @@ use arc_swap::ArcSwapOption;
 use kv_core::bucket::Buckets;
 use kv_core::id::Epoch;
 use kv_core::ring::{Member, Ring, RingError, Slice};
-use serde::{Deserialize, Serialize};
 
 /// A node's current session, if it has one.
 pub type SharedSession = Arc<ArcSwapOption<Box<dyn api::Session>>>;
 
 /// The members, partition assignment and bucket properties at one epoch.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Membership {
     pub epoch: Epoch,
     pub partitions: u32,
@@ -48,7 +47,6 @@ pub struct Membership {
     pub replication: u8,
     pub members: Vec<Member>,
     /// One per partition, with indices into `members`.
-    #[serde(default)]
     pub slices: Vec<Slice<u16>>,
     pub buckets: Buckets,
 }

@@ -16,7 +16,6 @@
 //! | bugs that a request triggers | [`containment`] |
 //! | slow nodes and bad links | [`impairment`] |
 //! | encoding | [`msgpack`], [`form`], [`blob`], [`hash`] |
-//! | released types and encodings | [`compat`] |
 
 pub mod access;
 pub mod allowance;
@@ -25,7 +24,6 @@ pub mod backoff;
 pub mod blob;
 pub mod bucket;
 pub mod collection;
-pub mod compat;
 pub mod containment;
 pub mod database;
 pub mod election;

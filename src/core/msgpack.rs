@@ -79,7 +79,7 @@ where
 }
 
 /// Decodes whatever the input holds, instead of the type that the caller expects.
-pub(crate) struct SelfDescribing<D>(pub D);
+pub struct SelfDescribing<D>(pub D);
 
 impl<'de, D: de::Deserializer<'de>> de::Deserializer<'de> for SelfDescribing<D> {
     type Error = D::Error;

@@ -9,6 +9,7 @@
 
 pub mod access;
 pub mod batch;
+pub mod bucket;
 pub mod capabilities;
 pub mod change;
 pub mod chunk;

@@ -17,7 +17,6 @@ pub use cluster::{
     ClusterReport, Finding, Gap, LeaseReport, Liveness, MemberReport, SessionState, StoreFate, UnderReplicated,
 };
 pub use hints::{HintReport, HintsReport};
-use kv_core::compat::Bucket;
 use kv_core::id::{Epoch, NodeId, Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::ring::Ring;
@@ -28,6 +27,8 @@ pub use service::{
 pub use stats::{CopyProgress, FlatStats, LatencyReport, NO_PASSWORD_GAUGE, PANICS_COUNTER, StatsReport, ZoneLink};
 pub use tombstones::{ReapReport, TombstonesReport};
 pub use transfers::{DrainReport, TransferPhase, TransferReport, TransfersReport};
+
+use crate::bucket::ReportedBuckets;
 
 /// A request for a report. Answered by the matching [`Inspection`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -89,8 +90,7 @@ pub enum Inspection {
 pub struct RingReport {
     pub cluster: String,
     pub ring: Ring,
-    /// Buckets with non-default properties.
-    pub buckets: Vec<(String, Bucket)>,
+    pub buckets: ReportedBuckets,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

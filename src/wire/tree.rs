@@ -9,10 +9,10 @@ mod failure;
 
 use bytes::Bytes;
 pub use failure::TreeFailure;
-use kv_core::compat::Bucket;
 use kv_core::id::Epoch;
 use serde::{Deserialize, Serialize};
 
+use super::bucket::{BasicProperties, ReportedBuckets};
 use super::change::{ChangeAnswer, ChangeRequest};
 
 /// The znode with the Redis function libraries. It is outside `/kv`, so that backups include it.
@@ -125,7 +125,7 @@ pub enum TreeAnswer {
     /// The buckets' properties.
     Buckets(BucketsReport),
     /// The bucket has these properties from `epoch` on.
-    BucketSet { epoch: Epoch, replication: u8, bucket: Bucket },
+    BucketSet { epoch: Epoch, replication: u8, bucket: BasicProperties },
     /// The result of a [`ChangeRequest`].
     Change(Box<ChangeAnswer>),
 }
@@ -212,6 +212,5 @@ pub struct BucketsReport {
     pub epoch: Epoch,
     /// The cluster's replication factor, which is the default `n`.
     pub replication: u8,
-    /// Sorted by name.
-    pub buckets: Vec<(String, Bucket)>,
+    pub buckets: ReportedBuckets,
 }

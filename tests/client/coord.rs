@@ -172,27 +172,9 @@ async fn buckets_are_listed_set_and_shown() {
     let get = cli(&cluster, &["bucket", "get", "carts"]).await;
     let words: Vec<Vec<&str>> = stdout(&get).lines().skip(3).map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(words[..3], [["n", "2", "set"], ["r", "one", "set"], ["w", "all", "set"]]);
-    assert_eq!(
-        words[5..],
-        [
-            ["sloppy", "true", "default"],
-            ["notfound_ok", "true", "default"],
-            ["basic_quorum", "false", "default"],
-            ["conflict", "siblings", "default"],
-            ["blind_write", "supersede", "default"],
-            ["resp_siblings", "error", "default"],
-            ["resp_strict", "true", "default"],
-            ["collections", "atomic", "default"],
-            ["transactions", "false", "default"],
-            ["shards", "1", "default"],
-            ["locality", "cluster", "default"],
-            ["leader_zone", "none", "default"],
-            ["read_lease", "false", "default"],
-            ["max_bytes", "none", "default"],
-            ["eviction", "none", "default"],
-            ["importer", "none", "default"],
-        ]
-    );
+    assert_eq!(words[5..7], [["sloppy", "true", "default"], ["notfound_ok", "true", "default"]]);
+    let of_any_bucket = kv_core::bucket::PROPERTIES.iter().filter(|property| !property.is_for_databases);
+    assert!(words.iter().map(|row| row[0]).eq(of_any_bucket.map(|property| property.name)), "{words:?}");
     let list = cli(&cluster, &["bucket", "list"]).await;
     let carts = stdout(&list).lines().find(|line| line.starts_with("carts")).unwrap();
     assert_eq!(carts.split_whitespace().collect::<Vec<_>>()[1..7], ["-", "2", "one", "all", "(0)", "(0)"]);

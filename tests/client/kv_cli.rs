@@ -5,7 +5,7 @@ use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
 use kv::client::{BlindWrite, Client, Failure, QuorumSize};
-use kv_core::compat::Bucket;
+use kv_core::bucket::BucketSettings;
 use kv_core::id::NodeId;
 use kv_core::request::{Kind, Operation};
 use kv_test_support::assertions::assert_contains;
@@ -217,7 +217,7 @@ async fn sibling_and_blind_are_the_same_option() {
 
 /// Runs `command` against `nodes` nodes that fail every quorum, and returns the advice that follows the error.
 async fn quorum_advice(nodes: u32, command: &str, missing: &[u32], unleased: &[u32]) -> String {
-    let bucket = Bucket { sloppy: false, w: QuorumSize::All, ..Bucket::default() };
+    let bucket = BucketSettings { sloppy: false, w: QuorumSize::All, ..BucketSettings::default() };
     let cluster = FakeCluster::start_with(nodes, 3, vec![("exact".into(), bucket)]).await;
     let failure = Failure::QuorumNotMet {
         kind: if command.starts_with("read") { Kind::Read } else { Kind::Write },
@@ -334,7 +334,7 @@ async fn status_shows_nodes_that_are_up_and_down() {
 
 #[tokio::test]
 async fn ring_shows_members_shares_and_buckets() {
-    let carts = Bucket { n: Some(2), r: QuorumSize::One, ..Bucket::default() };
+    let carts = BucketSettings { n: Some(2), r: QuorumSize::One, ..BucketSettings::default() };
     let cluster = FakeCluster::start_with(3, 3, vec![("carts".into(), carts)]).await;
     let ring = cli(&cluster, &["ring", "--partitions"]).await;
     assert_eq!(code(&ring), 0);

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use kv::client::Client;
-use kv_core::compat::Bucket;
+use kv_core::bucket::BucketSettings;
 use serde_json::json;
 
 use crate::client::fake_node::FakeCluster;
@@ -193,7 +193,8 @@ async fn advice_can_be_typed_as_it_stands() {
 
 #[tokio::test]
 async fn no_name_breaks_a_table_or_reaches_the_terminal() {
-    let buckets = vec![("a\u{1b}[31mb\nc".to_string(), Bucket::default()), ("plain".into(), Bucket::default())];
+    let buckets =
+        vec![("a\u{1b}[31mb\nc".to_string(), BucketSettings::default()), ("plain".into(), BucketSettings::default())];
     let cluster = FakeCluster::start_with(1, 1, buckets).await;
     let ring = cli(&cluster, &["ring"]).await;
     let rows: Vec<_> = stdout(&ring).lines().skip_while(|line| !line.starts_with("BUCKET")).collect();

@@ -1,7 +1,7 @@
 //! Which node is asked: the ring, its owners, and what happens when it changes.
 
 use kv::client::{Client, ClientError, Failure};
-use kv_core::compat::Bucket;
+use kv_core::bucket::BucketSettings;
 use kv_core::id::NodeId;
 use kv_core::key::Key;
 use kv_test_support::wait::until_true;
@@ -42,7 +42,7 @@ async fn writers_of_a_key_meet_at_one_owner_and_keys_are_spread() {
 
 #[tokio::test]
 async fn only_the_first_n_owners_are_asked() {
-    let lean = ("lean".to_string(), Bucket { n: Some(1), ..Bucket::default() });
+    let lean = ("lean".to_string(), BucketSettings { n: Some(1), ..BucketSettings::default() });
     let cluster = FakeCluster::start_with(3, 3, vec![lean]).await;
     let client = client(&cluster).await;
     for i in 0..40 {

@@ -101,7 +101,7 @@ async fn a_backup_checks_the_buckets_that_an_isolated_node_does_not_know() {
     nodes.cluster.kill(&[informed % 3 + 1]);
 
     let Ok(Inspection::Ring(outdated)) = client.inspect_any(Inspect::Ring).await else { panic!("no ring") };
-    assert!([&outdated.buckets, &client.ring().buckets].into_iter().flatten().all(|(name, _)| name != "db1"));
+    assert!(!outdated.buckets.contains_key("db1") && !client.ring().buckets.contains_key("db1"));
     let mut backup = client.backup(&[]).await.unwrap();
     while backup.next_page().await.unwrap().is_some() {}
     assert!(!backup.is_complete());

@@ -24,13 +24,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kv_core::bucket::BucketSettings;
 use kv_core::bucket::{Conflict, QuorumSize};
-use kv_core::compat::Bucket;
-use kv_core::compat::{read_sizes, write_sizes};
 use kv_core::id::{Epoch, Partition, StoreId};
 use kv_core::quorum::Shortfall;
 use kv_core::quorum::read::{Candidates, ReadAction, ReadMachine};
 use kv_core::quorum::size::QuorumSizes;
+use kv_core::quorum::size::{read_sizes, write_sizes};
 use kv_core::quorum::write::{WriteAction, WriteMachine};
 use kv_core::request::Options;
 use kv_core::ring::Route;
@@ -124,7 +124,7 @@ struct Cluster {
     fallbacks: Vec<StoreId>,
 }
 
-type SizesOf = fn(&Options, &Bucket, u8) -> Result<QuorumSizes, kv_core::request::Failure>;
+type SizesOf = fn(&Options, &BucketSettings, u8) -> Result<QuorumSizes, kv_core::request::Failure>;
 
 impl Cluster {
     /// By default, the fallbacks are those of D and E that are not primaries.
@@ -156,7 +156,7 @@ impl Cluster {
             strict: command.arguments.contains(&"strict"),
             ..Options::default()
         };
-        of(&options, &Bucket::default(), self.owners.len() as u8).map_err(|failure| failure.to_string())
+        of(&options, &BucketSettings::default(), self.owners.len() as u8).map_err(|failure| failure.to_string())
     }
 }
 

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::bucket::BucketSettings;
-use kv_core::compat::decode_buckets;
 use kv_core::id::{NodeId, Partition, StoreId};
 use kv_core::key::{DEFAULT_BUCKET, Key};
 use kv_wire::report::{RingReport, SnapshotRoots};
@@ -77,7 +76,7 @@ impl Completeness {
         let Some(snapshot) = self.snapshots.get_mut(&node) else { return };
         match Key::from_stored(stored) {
             Some((partition, key)) => {
-                let bucket = self.report.buckets.iter().map(|(name, _)| name).find(|name| **name == key.bucket);
+                let bucket = self.report.buckets.keys().find(|name| **name == key.bucket);
                 snapshot.unreadable_records.insert((partition, bucket.cloned()))
             }
             None => snapshot.unreadable_ranges.insert(partition_of(stored)),
@@ -85,7 +84,7 @@ impl Completeness {
     }
 
     pub fn incomplete_buckets(&self) -> Vec<IncompleteBucket> {
-        let configured = decode_buckets(&self.report.buckets);
+        let configured = self.report.buckets.settings.clone();
         let inherited = configured.get(DEFAULT_BUCKET).map(BucketSettings::inherited).unwrap_or_default();
         let buckets = configured.into_iter().map(|(name, settings)| (Some(name), settings)).chain([(None, inherited)]);
         let ordinary = buckets.filter(|(_, settings)| !settings.transactions);

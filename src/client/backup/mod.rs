@@ -17,7 +17,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_core::backoff::Backoff;
 use kv_core::bucket::{BucketMap, Conflict};
-use kv_core::compat::decode_buckets;
 use kv_core::id::{NodeId, Partition};
 use kv_core::key::Key;
 use kv_core::recovery::Losses;
@@ -128,7 +127,7 @@ impl Client {
         buckets: Option<&BTreeSet<Bytes>>,
     ) -> Result<Backup, ClientError> {
         let ring = &report.ring;
-        let transactional = Vec::from_iter(report.buckets.iter().filter(|(_, bucket)| bucket.is_transactional()));
+        let transactional = Vec::from_iter(report.buckets.iter().filter(|(_, bucket)| bucket.transactions));
         let is_wanted =
             |member: &&Member| member.node != NodeId::NONE && (nodes.is_empty() || nodes.contains(&member.node));
         let members: Vec<NodeId> = ring.members().iter().filter(is_wanted).map(|member| member.node).collect();
@@ -312,9 +311,9 @@ impl Backup {
         self.failed_node
     }
 
-    /// The buckets that this backup covers, without the properties that a ring report lacks.
+    /// The buckets that this backup covers.
     pub fn buckets(&self) -> BucketMap {
-        decode_buckets(&self.completeness.report.buckets)
+        self.completeness.report.buckets.settings.clone()
     }
 
     /// The cluster's total number of partitions.
@@ -362,8 +361,8 @@ impl Backup {
         };
         let ring = self.client.ring();
         let conflict = |key: &Key| {
-            let bucket = ring.buckets.iter().find(|(name, _)| name.as_bytes() == &key.bucket[..]);
-            bucket.map_or(Conflict::default(), |(_, bucket)| bucket.conflict)
+            let bucket = str::from_utf8(&key.bucket).ok().and_then(|name| ring.buckets.get(name));
+            bucket.map_or(Conflict::default(), |bucket| bucket.conflict)
         };
         let merge = |(key, copies): (Key, Vec<Bytes>)| {
             let merged = merged(copies, conflict(&key))?;

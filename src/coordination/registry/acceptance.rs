@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_core::group::Phase;
 use kv_core::recovery::Losses;
 use kv_wire::boxed;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
@@ -20,8 +20,6 @@ use crate::api::Session;
 
 /// The field of a [`StoreRecord`] with the start that the acceptance applies to. A store that returns is needed again.
 pub(super) const LOSS_ACCEPTED: &str = "loss_accepted";
-/// The field of the [`RingRecord`] with a generation for each marked group.
-const ACCEPTED_GROUPS: &str = "accepted_groups";
 
 impl StoreRecord {
     pub fn is_loss_accepted(&self) -> bool {
@@ -35,14 +33,13 @@ impl RingRecord {
     }
 
     fn accepted_generations(&self) -> BTreeMap<u64, u32> {
-        let Some(marks) = self.rest.get(ACCEPTED_GROUPS) else { return BTreeMap::new() };
-        let groups = self.groups().into_values().flatten().map(|spec| (spec.group.id, spec.group.generation));
-        groups.filter(|(id, generation)| marks[id.to_string()] == *generation).collect()
+        let groups = self.groups().values().flatten().map(|spec| (spec.group.id, spec.group.generation));
+        groups.filter(|(id, generation)| self.buckets.accepted_groups.get(id) == Some(generation)).collect()
     }
 
     fn accept_shards(&mut self, losses: &Losses) {
         let mut marks = self.accepted_generations();
-        for (bucket, before) in self.groups() {
+        for (bucket, before) in self.groups().clone() {
             let mut specs = before.clone();
             for spec in specs.iter_mut().filter(|spec| losses.shards.iter().any(|lost| lost.group == spec.group.id)) {
                 spec.group.phase = Phase::Recovering;
@@ -52,7 +49,7 @@ impl RingRecord {
                 self.set_groups(&bucket, specs);
             }
         }
-        self.rest.insert(ACCEPTED_GROUPS.into(), json!(marks));
+        self.buckets.accepted_groups = marks;
     }
 }
 

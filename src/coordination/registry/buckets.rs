@@ -3,14 +3,14 @@
 //! The `default` bucket always exists, and applies to bare keys and to buckets without their own properties. A bucket
 //! copies the inherited properties from `default` when it is first configured, and does not follow later changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kv_core::bucket::{BucketMap, BucketSettings, Buckets, PROPERTIES, PropertyChanges};
 use kv_core::group::Phase;
 use kv_core::id::Epoch;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::limits::Limits;
-use kv_core::shard::{Resharding, ShardSpec};
+use kv_core::shard::ShardSpec;
 use kv_wire::boxed;
 
 use super::access::{self, Attempts, WriteOutcome};
@@ -71,15 +71,16 @@ pub(super) fn closing(mut groups: Vec<ShardSpec>) -> Option<Vec<ShardSpec>> {
 }
 
 #[boxed]
-pub(super) async fn read_all(session: &dyn Session) -> Result<BTreeMap<String, BucketRecord>, Error> {
-    let mut records = BTreeMap::new();
+pub(super) async fn read_all(session: &dyn Session, ring: &RingRecord) -> Result<BucketMap, Error> {
+    let mut buckets = BucketMap::new();
     for escaped in access::names(session, &paths::path(paths::BUCKETS)?).await? {
         let Some(name) = paths::unescape(&escaped) else { continue };
         if let Some(record) = access::read(session, &paths::bucket(&name)?).await? {
-            records.insert(name, record.value);
+            let settings = ring.settings_of(&name, &record.value);
+            buckets.insert(name, settings);
         }
     }
-    Ok(records)
+    Ok(buckets)
 }
 
 /// The epoch of the latest change that any node can have seen.
@@ -95,7 +96,7 @@ pub async fn latest_epoch(session: &dyn Session) -> Result<Epoch, Error> {
 #[boxed]
 pub async fn store_ordinary_choices(session: &dyn Session, view: &View, configured: BucketMap) -> Result<(), Error> {
     let configured = Buckets::resolve(configured);
-    let stored = Buckets::resolve(view.bucket_settings());
+    let stored = Buckets::resolve(view.buckets.clone());
     let mut changes = PropertyChanges::default();
     changes.add("resp_strict", "false").expect("the property is a flag");
     for name in BTreeSet::from_iter(stored.configured().keys().chain(configured.configured().keys())) {
@@ -133,15 +134,14 @@ pub async fn update_bucket(
         let ring = access::read::<RingRecord>(session, &ring_path).await?.ok_or(Error::NotFounded)?;
         let cluster = access::read::<ClusterRecord>(session, &cluster_path).await?.ok_or(Error::NotFounded)?.value;
         let own = access::read::<BucketRecord>(session, &path).await?;
-        let groups = ring.value.groups().remove(name).unwrap_or_default();
+        let groups = ring.value.shards(name).to_vec();
         let mut is_new = groups.is_empty() && changes.transactions() == Some(true);
         let mut first_phase = Phase::Creating;
-        let extensions = ring.value.extensions();
         let before = match &own {
-            Some(record) => extensions.join(name, &record.value.properties),
+            Some(record) => ring.value.settings_of(name, &record.value),
             None => {
                 let default = access::read::<BucketRecord>(session, &paths::bucket(DEFAULT_BUCKET)?).await?;
-                let default = default.map(|record| extensions.join(DEFAULT_BUCKET, &record.value.properties));
+                let default = default.map(|record| ring.value.settings_of(DEFAULT_BUCKET, &record.value));
                 let default = default.unwrap_or_default();
                 if default.creates_on_demand(name.as_bytes()) && changes.transactions() != Some(false) {
                     if ring.value.groups().len() >= GROUPS_ON_DEMAND_MAX {
@@ -170,7 +170,7 @@ pub async fn update_bucket(
         check(name, &settings, cluster.replication)?;
         check_change(&before, &settings, &ring.value, cluster.replication)
             .map_err(|reason| Error::Invalid { reason: format!("bucket '{name}': {reason}") })?;
-        if let Some(resharding) = ring.value.reshardings().remove(name).filter(Resharding::is_running)
+        if let Some(resharding) = ring.value.reshardings().get(name).filter(|plan| plan.is_running())
             && (becomes_ordinary || settings.shards != before.shards || settings.n != before.n)
         {
             let reason = if resharding.is_copying() {

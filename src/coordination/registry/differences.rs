@@ -1,13 +1,13 @@
 //! Compares a node's configuration with the registry.
 
 use kv_config::{ClusterConfig, CoordinationConfig};
-use kv_core::bucket::{BucketMap, Buckets};
+use kv_core::bucket::Buckets;
 
 use super::records::RingMember;
 use super::view::View;
 
 /// Returns one log message per difference. The registry takes precedence; the configuration only seeds the bootstrap.
-pub fn differences_with(view: &View, config: &ClusterConfig, buckets: &BucketMap) -> Vec<String> {
+pub fn differences(view: &View, config: &ClusterConfig) -> Vec<String> {
     let mut messages = vec![];
     let cluster = &view.cluster;
     compare(&mut messages, "name", &config.name, &cluster.name);
@@ -31,9 +31,9 @@ pub fn differences_with(view: &View, config: &ClusterConfig, buckets: &BucketMap
     for RingMember { node, address, .. } in view.ring.members.iter().filter(unlisted) {
         messages.push(format!("the cluster has node {node} at {address}, which the configuration does not list"));
     }
-    let kept = Buckets::resolve(view.bucket_settings());
+    let kept = Buckets::resolve(view.buckets.clone());
     // Buckets that the configuration does not mention are not compared.
-    for (name, ours) in buckets {
+    for (name, ours) in &config.buckets {
         let theirs = kept.configured().get(name).unwrap_or(kept.settings(name.as_bytes()));
         for (property, configured, kept) in ours.differences(theirs) {
             // These are usually set at run time, so a configuration without one does not contradict them.

@@ -76,7 +76,7 @@ pub async fn begin_drop(session: &dyn Session, name: &str) -> Result<(), Error> 
         let is_on_demand = view.membership().buckets.databases().creates_on_demand(name.as_bytes());
         let mut ring = view.ring;
         ring.epoch.counter += 1;
-        let change = match ring.groups().remove(name) {
+        let change = match ring.groups().get(name).cloned() {
             // It would become transactional at once, and hide the writes of a node that still takes it for ordinary.
             None if is_on_demand => return Err(refusal(name, "set transactions=true first")),
             None => ring.remove_bucket(name, &record)?,

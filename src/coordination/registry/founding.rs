@@ -1,12 +1,11 @@
 //! Cluster bootstrap, and the generation update after a forced recovery.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kv_config::NodeEntry;
 use kv_core::access::Users;
 use kv_core::bucket::BucketMap;
-use kv_core::compat::Bucket;
 use kv_core::group::Phase;
 use kv_core::id::{ClusterId, Epoch, NodeId, StoreId};
 use kv_core::key::DEFAULT_BUCKET;
@@ -41,7 +40,7 @@ pub struct Founding {
     /// How long a node must be down to be removed automatically. `None` disables automatic removal.
     pub auto_remove_after_ms: Option<u64>,
     /// The buckets with their own properties. `default` is added if missing.
-    pub buckets: BTreeMap<String, Bucket>,
+    pub buckets: BucketMap,
 }
 
 /// Refuses a new cluster that could not rebalance, because its ring and a move of every partition exceed one write.
@@ -64,16 +63,18 @@ pub fn check_partitions(partitions: u32, replication: u8, nodes: usize) -> Resul
     Err(Error::Invalid { reason })
 }
 
-/// Like [`found`](super::found), with `buckets` in place of those of `founding`.
+/// Bootstraps the cluster in one atomic write. `now_ms` is the Unix time, and `draw` generates random store IDs.
+///
+/// # Errors
+/// [`Error::OtherCluster`] if the service already holds a different cluster; [`Error::Invalid`] for invalid parameters.
 #[boxed]
-pub async fn found_with(
+pub async fn found(
     session: &dyn Session,
     founding: &Founding,
-    buckets: &BucketMap,
     now_ms: u64,
     draw: &mut (dyn FnMut() -> StoreId + Send),
 ) -> Result<ClusterRecord, Error> {
-    create(session, founding, records(founding, buckets, None, now_ms, draw)?).await
+    create(session, founding, records(founding, None, now_ms, draw)?).await
 }
 
 /// Recreates the metadata of a cluster with one node from the ring and the users that the node has saved.
@@ -85,9 +86,10 @@ pub async fn refound(
     users: &Users,
     now_ms: u64,
 ) -> Result<ClusterRecord, Error> {
-    let founding = Founding { partitions: saved.partitions, replication: saved.replication, ..founding.clone() };
-    let mut changes =
-        records(&founding, saved.buckets.configured(), Some(saved), now_ms, &mut || saved.members[0].store)?;
+    let buckets = saved.buckets.configured().clone();
+    let founding =
+        Founding { partitions: saved.partitions, replication: saved.replication, buckets, ..founding.clone() };
+    let mut changes = records(&founding, Some(saved), now_ms, &mut || saved.members[0].store)?;
     if users.version > 0 {
         changes.push(access::create(paths::path(paths::USERS)?, users, CreateMode::Persistent)?);
     }
@@ -153,7 +155,6 @@ pub async fn recovered(session: &dyn Session, generation: u32) -> Result<(), Err
 /// The operations that create a new cluster's records.
 fn records(
     founding: &Founding,
-    buckets: &BucketMap,
     saved: Option<&Membership>,
     now_ms: u64,
     draw: &mut (dyn FnMut() -> StoreId + Send),
@@ -176,7 +177,7 @@ fn records(
     }
     let persistent = CreateMode::Persistent;
     let epoch = saved.map_or(FIRST, |saved| Epoch { counter: saved.epoch.counter + 1, ..saved.epoch });
-    let mut ring = RingRecord { epoch, members, slices, rest: Rest::new() };
+    let mut ring = RingRecord { epoch, members, slices, buckets: Default::default(), rest: Rest::new() };
     let mut changes = vec![access::create(paths::path(paths::CLUSTER)?, &cluster, persistent)?];
     for (RingMember { store, node, .. }, (_, known)) in ring.members.iter().zip(&founding.nodes) {
         let record = StoreRecord {
@@ -193,7 +194,7 @@ fn records(
         };
         changes.push(access::create(paths::store(*store)?, &record, persistent)?);
     }
-    let mut buckets = buckets.clone();
+    let mut buckets = founding.buckets.clone();
     buckets.entry(DEFAULT_BUCKET.into()).or_default();
     for (name, settings) in buckets {
         super::buckets::check(&name, &settings, founding.replication)?;

@@ -6,35 +6,39 @@ use kv_core::id::StoreId;
 use kv_core::ring::Member;
 use kv_core::shard::{Placement, ShardMap, ShardSpec};
 use kv_wire::boxed;
-use serde_json::{Value, json};
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
 use super::paths;
-use super::records::{BucketRecord, CANCELLED_GROUPS, CLOSED_GROUPS, GROUPS, Rest, RingRecord, SHARDS};
-use super::shards::{self, ShardList, ShardedBuckets};
+use super::records::{BucketRecord, RingRecord};
 use crate::api::Session;
 
 /// Bounds the ring record. A node that is down while more groups are closed keeps its replicas of the earlier ones.
 pub(super) const CLOSED_GROUPS_MAX: usize = 1024;
 
 impl RingRecord {
-    pub fn groups(&self) -> ShardMap {
-        shards::join(self.checked_field(GROUPS), self.sharded())
+    pub fn groups(&self) -> &ShardMap {
+        &self.buckets.groups
     }
 
-    pub(super) fn sharded(&self) -> ShardedBuckets {
-        self.checked_field(SHARDS)
+    /// Empty unless the bucket is transactional.
+    pub fn shards(&self, bucket: &str) -> &[ShardSpec] {
+        self.groups().get(bucket).map_or(&[], Vec::as_slice)
+    }
+
+    /// The buckets that have several shards.
+    pub(super) fn sharded(&self) -> impl Iterator<Item = (&String, &Vec<ShardSpec>)> {
+        self.groups().iter().filter(|(_, specs)| specs.len() > 1)
     }
 
     pub(super) fn shards_name(&self, store: StoreId) -> bool {
-        let mut places = self.sharded().into_values().flat_map(|list| list.0).filter_map(|spec| spec.place);
+        let mut places = self.sharded().flat_map(|(_, specs)| specs).flat_map(|spec| &spec.place);
         places.any(|place| place.named().any(|named| *named == store))
     }
 
     /// The IDs of the latest groups that were closed while empty, dropped or replaced by others, oldest first.
     pub fn closed_groups(&self) -> Vec<u64> {
-        self.checked_field(CLOSED_GROUPS)
+        self.buckets.closed_groups.clone()
     }
 
     /// `partitions` has the primaries of each one.
@@ -59,44 +63,34 @@ impl RingRecord {
 
     /// The phase of a group that changes begins at this ring's epoch.
     pub(super) fn set_groups(&mut self, bucket: &str, mut specs: Vec<ShardSpec>) {
-        let before = self.groups().remove(bucket).unwrap_or_default();
+        let before = self.buckets.groups.remove(bucket).unwrap_or_default();
         for (index, spec) in specs.iter_mut().enumerate() {
             if before.get(index).is_none_or(|old| old.group != spec.group) {
                 spec.group.since = self.epoch;
             }
         }
-        self.set_entry(GROUPS, bucket, (specs.len() == 1).then(|| json!(specs[0].group)));
-        self.set_entry(SHARDS, bucket, (specs.len() > 1).then(|| json!(ShardList(specs))));
-    }
-
-    /// Keeps the entry's fields that only a later release knows.
-    fn set_entry(&mut self, section: &str, bucket: &str, known: Option<Value>) {
-        let mut entries: Rest = self.checked_field(section);
-        let stored = entries.remove(bucket);
-        if let Some(known) = known {
-            let fields = stored.iter().chain([&known]).filter_map(Value::as_object).flat_map(Rest::clone);
-            entries.insert(bucket.into(), fields.collect());
-        } else if stored.is_none() {
-            return;
+        if specs.len() != before.len() {
+            self.buckets.unknown_group_fields.remove(bucket);
         }
-        self.rest.insert(section.into(), entries.into());
+        if !specs.is_empty() {
+            self.buckets.groups.insert(bucket.into(), specs);
+        }
     }
 
     pub(super) fn add_closed_groups(&mut self, specs: &[ShardSpec]) {
-        self.append_ids(CLOSED_GROUPS, specs);
+        append_ids(&mut self.buckets.closed_groups, specs);
     }
 
     /// Closes the children of a resharding that have not served, as far as this ring knows.
     pub(super) fn add_cancelled_groups(&mut self, children: &[ShardSpec]) {
-        self.append_ids(CLOSED_GROUPS, children);
-        self.append_ids(CANCELLED_GROUPS, children.get(..1).unwrap_or_default());
+        self.add_closed_groups(children);
+        append_ids(&mut self.buckets.cancelled_groups, children.get(..1).unwrap_or_default());
     }
+}
 
-    fn append_ids(&mut self, field: &str, specs: &[ShardSpec]) {
-        let mut ids: Vec<u64> = self.checked_field(field);
-        ids.extend(specs.iter().map(|spec| spec.group.id));
-        self.rest.insert(field.into(), json!(ids[ids.len().saturating_sub(CLOSED_GROUPS_MAX)..]));
-    }
+fn append_ids(ids: &mut Vec<u64>, specs: &[ShardSpec]) {
+    ids.extend(specs.iter().map(|spec| spec.group.id));
+    ids.drain(..ids.len().saturating_sub(CLOSED_GROUPS_MAX));
 }
 
 /// Replaces a bucket's groups, unless they differ from `expected`. If `next` is empty, the bucket is dropped or gets
@@ -118,7 +112,7 @@ pub async fn replace_groups(
         }
         ring.value.check_not_held(bucket)?;
         let record = access::read::<BucketRecord>(session, &path).await?.ok_or(Error::NotFounded)?;
-        let before = ring.value.extensions().join(bucket, &record.value.properties);
+        let before = ring.value.settings_of(bucket, &record.value);
         let is_closing = |spec: &ShardSpec| spec.group.phase == Phase::Closing;
         let mut next = next.to_vec();
         if next.is_empty() && expected.iter().all(is_closing) {

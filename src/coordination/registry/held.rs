@@ -12,7 +12,6 @@ use kv_core::ring::Slice;
 use kv_core::shard::{HeldShards, ShardSpec};
 use kv_wire::boxed;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
@@ -20,8 +19,9 @@ use super::groups::CLOSED_GROUPS_MAX;
 use super::losses::LossRecord;
 use super::paths;
 use super::reading::read_with_versions;
-use super::records::{ADOPTED, BucketRecord, CANCELLED_GROUPS, CLOSED_GROUPS, HELD, Rest, RingRecord};
+use super::records::{BucketRecord, Rest, RingRecord};
 use super::resharding::ring_write;
+use super::ring_buckets::RingBuckets;
 use super::shards::ShardList;
 use super::view::View;
 use crate::Membership;
@@ -68,17 +68,9 @@ pub(super) fn decode_all(stored: StoredHolds) -> BTreeMap<String, HeldShards> {
 }
 
 impl RingRecord {
-    pub(super) fn held(&self) -> BTreeMap<String, HeldShards> {
-        decode_all(self.checked_field(HELD))
-    }
-
-    fn set_held(&mut self, holds: &BTreeMap<String, HeldShards>) {
-        self.rest.insert(HELD.into(), json!(encode_all(holds)));
-    }
-
     /// A change of a held bucket's groups could delete the newer shards, or overwrite them with a copy of older ones.
     pub(super) fn check_not_held(&self, bucket: &str) -> Result<(), Error> {
-        if !self.held().contains_key(bucket) {
+        if !self.buckets.held.contains_key(bucket) {
             return Ok(());
         }
         let reason = format!("bucket '{bucket}' is held and was not changed; see `kv-cli cluster status`");
@@ -87,11 +79,8 @@ impl RingRecord {
 
     /// The new or extended holds that `known`, the last ring of `store`, calls for.
     fn missing_holds(&self, known: &Membership, store: StoreId) -> BTreeMap<String, HeldShards> {
-        let groups = self.groups();
-        let reshardings = self.reshardings();
-        let closed = self.closed_groups();
-        let cancelled: Vec<u64> = self.checked_field(CANCELLED_GROUPS);
-        let adopted: BTreeMap<String, Epoch> = self.checked_field(ADOPTED);
+        let RingBuckets { groups, reshardings, closed_groups: closed, cancelled_groups: cancelled, adopted, .. } =
+            &self.buckets;
         let is_accounted_for = |bucket: &str, claim: &HeldShards| {
             let id = claim.shards[0].group.id;
             // A bucket that is being created can still become ordinary, which would abandon its groups.
@@ -113,8 +102,8 @@ impl RingRecord {
         // A second recovery can undo a hold too. It comes last, so that it replaces the claim of the older shards.
         let claims = served.chain(known.buckets.held().clone());
         let mut missing = BTreeMap::from_iter(claims.filter(|(bucket, claim)| !is_accounted_for(bucket, claim)));
-        for (bucket, held) in self.held() {
-            let Some(mut claim) = missing.remove(&bucket) else { continue };
+        for (bucket, held) in &self.buckets.held {
+            let Some(mut claim) = missing.remove(bucket) else { continue };
             if claim.are(&held.shards) {
                 claim.witnesses.extend(&held.witnesses);
                 if claim.epoch <= held.epoch {
@@ -123,8 +112,8 @@ impl RingRecord {
             } else if claim.epoch <= held.epoch {
                 continue;
             }
-            if claim != held {
-                missing.insert(bucket, claim);
+            if claim != *held {
+                missing.insert(bucket.clone(), claim);
             }
         }
         missing
@@ -132,18 +121,14 @@ impl RingRecord {
 
     /// Keeps the nodes from deleting these groups.
     fn unclose(&mut self, specs: &[ShardSpec]) {
-        for field in [CLOSED_GROUPS, CANCELLED_GROUPS] {
-            let mut ids: Vec<u64> = self.checked_field(field);
+        for ids in [&mut self.buckets.closed_groups, &mut self.buckets.cancelled_groups] {
             ids.retain(|id| specs.iter().all(|spec| spec.group.id != *id));
-            self.rest.insert(field.into(), json!(ids));
         }
     }
 
     /// Returns the held shards, placed on this ring's stores.
     fn adopt(&mut self, bucket: &str, held: &HeldShards, settings: &BucketSettings) -> Vec<ShardSpec> {
-        let mut adopted: BTreeMap<String, Epoch> = self.checked_field(ADOPTED);
-        adopted.insert(bucket.into(), held.epoch);
-        self.rest.insert(ADOPTED.into(), json!(adopted));
+        self.buckets.adopted.insert(bucket.into(), held.epoch);
         // The groups' logs have epochs of the lost history, which must not look like future ones.
         self.epoch.counter = self.epoch.counter.max(held.epoch.counter + 1);
         let mut specs = held.shards.clone();
@@ -158,7 +143,7 @@ impl RingRecord {
 
     /// Ends the bucket's resharding, and closes its other groups unless they are the held ones.
     fn end_resharding(&mut self, bucket: &str, held: &HeldShards) {
-        let Some(plan) = self.reshardings().remove(bucket) else { return };
+        let Some(plan) = self.buckets.reshardings.remove(bucket) else { return };
         if !held.are(plan.other_shards()) {
             if plan.is_copying() {
                 self.add_cancelled_groups(plan.other_shards());
@@ -166,7 +151,6 @@ impl RingRecord {
                 self.add_closed_groups(plan.other_shards());
             }
         }
-        self.set_resharding(bucket, None);
     }
 }
 
@@ -199,21 +183,18 @@ pub async fn hold_forgotten_shards(
             return Ok(true);
         }
         ring.epoch.counter += 1;
-        let groups = ring.groups();
-        let mut holds = ring.held();
         let mut changes = vec![];
         for (bucket, claim) in missing {
             log::error!("bucket {bucket}: the ring lacks its latest shards; `kv-cli status` names the next step");
-            if !groups.contains_key(&bucket) {
+            if !ring.groups().contains_key(&bucket) {
                 // Ordinary requests would find it empty. A group that is being created takes them, and has no data.
                 let settings = BucketSettings { shards: 1, ..known.buckets.settings(bucket.as_bytes()).clone() };
                 ring.set_groups(&bucket, ring.new_groups(&bucket, &settings, Phase::Creating));
                 changes.push(store_settings(session, &mut ring, &bucket, &settings).await?);
             }
             ring.unclose(&claim.shards);
-            holds.insert(bucket, claim);
+            ring.buckets.held.insert(bucket, claim);
         }
-        ring.set_held(&holds);
         changes.insert(0, access::set(paths::path(paths::RING)?, &ring, &versions.ring)?);
         if access::write(session, changes).await? == WriteOutcome::Applied {
             return Ok(true);
@@ -230,9 +211,9 @@ async fn report_undone_removals(
     now_ms: u64,
 ) -> Result<(), Error> {
     for (bucket, specs) in view.ring.groups() {
-        let is_older = has_served(&specs) && specs[0].group.since <= known.epoch;
+        let is_older = has_served(specs) && specs[0].group.since <= known.epoch;
         // A ring that release 0.1.4 has saved lacks the shards, but has the property.
-        let is_gone = !known.buckets.configured().get(&bucket).is_some_and(|settings| settings.transactions);
+        let is_gone = !known.buckets.configured().get(bucket).is_some_and(|settings| settings.transactions);
         if is_older && is_gone && known.buckets.shards(bucket.as_bytes()).is_empty() {
             let description = format!(
                 "Bucket {bucket} is transactional again after a recovery, although it had been dropped or made \
@@ -267,9 +248,8 @@ pub async fn end_hold(
     loop {
         attempts.another()?;
         session.sync().await?;
-        let (view, versions) = read_with_versions(session).await?;
-        let mut holds = view.ring.held();
-        let Some(held) = holds.remove(bucket) else {
+        let (mut view, versions) = read_with_versions(session).await?;
+        let Some(held) = view.ring.buckets.held.remove(bucket) else {
             let reason = format!("bucket '{bucket}' is not held, so nothing was changed");
             return if has_tried { Ok(view.ring.epoch) } else { Err(Error::Invalid { reason }) };
         };
@@ -289,7 +269,6 @@ pub async fn end_hold(
         let present = buckets.shards(bucket.as_bytes());
         let mut ring = view.ring;
         ring.epoch.counter += 1;
-        ring.set_held(&holds);
         ring.end_resharding(bucket, &held);
         let mut specs = match decision {
             HoldDecision::Adopt => {

@@ -15,9 +15,9 @@ impl View {
     pub fn inventory(&self) -> Inventory {
         let mut inventory = Inventory {
             partitions: self.ring.named_slices(),
-            buckets: Buckets::resolve(self.bucket_settings())
-                .with_groups(self.ring.groups())
-                .with_held(self.ring.held()),
+            buckets: Buckets::resolve(self.buckets.clone())
+                .with_groups(self.ring.groups().clone())
+                .with_held(self.ring.buckets.held.clone()),
             accepted_groups: self.ring.accepted_groups(),
             ..Inventory::default()
         };

@@ -6,7 +6,7 @@
 //! | `/kv/ring` | [`RingRecord`]: epoch, members, assignment | every member, assignment or bucket update |
 //! | `/kv/stores/STORE` | [`StoreRecord`]: a current or former store and its latest start | [`register`] |
 //! | `/kv/live/NODE` | [`Live`], ephemeral: a node with a session | [`register`], [`acknowledge`] |
-//! | `/kv/buckets/NAME` | [`BucketRecord`]: a bucket's properties | [`set_bucket`] |
+//! | `/kv/buckets/NAME` | [`BucketRecord`]: a bucket's properties | [`update_bucket`] |
 //! | `/kv/plan`, `/kv/change`, `/kv/transfers/STORE` | rebalance state | see [`change`] |
 //! | `/kv/users` | all users and their permissions | [`users::change`] |
 //! | `/kv/import-*` | the source servers of an unfinished import | `kv-cli import --follow` |
@@ -56,7 +56,6 @@ mod alarms;
 mod backup_places;
 mod buckets;
 pub mod change;
-pub mod compat;
 mod cordons;
 mod differences;
 mod dropping;
@@ -72,6 +71,7 @@ pub mod offline;
 mod paths;
 mod place;
 mod plan;
+mod policies;
 mod predecessor;
 mod rate_limits;
 mod reading;
@@ -79,6 +79,7 @@ pub mod rebuild;
 mod records;
 mod register;
 mod resharding;
+mod ring_buckets;
 mod shards;
 mod stored;
 #[cfg(test)]
@@ -91,17 +92,17 @@ pub use acceptance::accept_losses;
 pub use alarms::{dismiss, raise};
 pub use backup_places::{ArchiveReport, ArchiveWindow, BackupPlace, BackupPlaces};
 pub use buckets::{latest_epoch, store_ordinary_choices, update_bucket};
-pub use compat::{BucketChanges, all_properties, buckets, differences, found, properties, set_bucket};
 pub use cordons::Cordons;
-pub use differences::differences_with;
+pub use differences::differences;
 pub use dropping::{begin_drop, is_dropping};
 pub use error::{Error, Verdict};
-pub use founding::{Founding, check_partitions, found_with, recovered, refound};
+pub use founding::{Founding, check_partitions, found, recovered, refound};
 pub use groups::replace_groups;
 pub use held::{HoldDecision, end_hold, hold_forgotten_shards};
 pub use judge::{judge, judge_by};
 pub use last_backup::{BackupAge, LastBackup};
 pub use paths::{ALARMS, BUCKETS, CHANGE, CLUSTER, LIVE, PLAN, RING, ROOT, STORES, TRANSFERS, USERS};
+pub use policies::Policies;
 pub use predecessor::{Predecessor, predecessor, stopped_predecessor};
 pub use rate_limits::RateLimits;
 pub use reading::{Reader, read};
@@ -111,6 +112,7 @@ pub use records::{
 };
 pub use register::{Admitted, Joiner, acknowledge, register};
 pub use resharding::{ReshardStep, advance_resharding, begin_resharding};
+pub use ring_buckets::RingBuckets;
 pub use stored::{StoredError, decode_membership, encode_membership};
 pub use stored::{discard_membership, recall_membership};
 pub use view::{Staged, View};

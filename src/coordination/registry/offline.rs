@@ -1,8 +1,6 @@
 //! Reads the registry from the znodes of a stopped node.
 
-use std::collections::BTreeMap;
-
-use kv_core::bucket::Buckets;
+use kv_core::bucket::{BucketMap, Buckets};
 use serde::de::DeserializeOwned;
 
 use super::paths;
@@ -20,17 +18,19 @@ pub fn record<T: DeserializeOwned>(tree: &Tree, path: &str) -> Result<Option<T>,
 pub fn membership(tree: &Tree) -> Option<(ClusterRecord, Membership)> {
     let cluster: ClusterRecord = record(tree, paths::CLUSTER).ok()??;
     let ring: RingRecord = record(tree, paths::RING).ok()??;
-    let mut buckets = BTreeMap::new();
+    let mut buckets = BucketMap::new();
     for name in tree.children(&paths::BUCKETS.parse().ok()?).ok()?.names {
         let bucket: BucketRecord = record(tree, &format!("{}/{name}", paths::BUCKETS)).ok()??;
-        buckets.insert(paths::unescape(&name)?, bucket.properties);
+        let name = paths::unescape(&name)?;
+        let settings = ring.settings_of(&name, &bucket);
+        buckets.insert(name, settings);
     }
     let membership = Membership {
         epoch: ring.epoch,
         partitions: cluster.partitions,
         replication: cluster.replication,
         members: ring.placed(),
-        buckets: Buckets::resolve(ring.extensions().join_all(&buckets)).with_groups(ring.groups()),
+        buckets: Buckets::resolve(buckets).with_groups(ring.buckets.groups),
         slices: ring.slices,
     };
     Some((cluster, membership))

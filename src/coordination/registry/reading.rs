@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kv_core::access::Users;
+use kv_core::bucket::BucketMap;
 use kv_core::id::{NodeId, StoreId};
 use kv_wire::boxed;
 
@@ -14,7 +15,7 @@ use super::access::{self, Attempts, Record};
 use super::change::{self, ChangeRecord, PlanRecord, TransferRecord};
 use super::error::Error;
 use super::paths;
-use super::records::{Alarm, BucketRecord, Live, RingRecord, StoreRecord};
+use super::records::{Alarm, Live, RingRecord, StoreRecord};
 use super::view::{Staged, View};
 use crate::api::Session;
 use crate::tree::{Path, Revision, Stat};
@@ -92,7 +93,7 @@ impl Reader {
         let ring = read_if_changed(session, &ring_path, &mut self.ring).await?.ok_or(Error::NotFounded)?;
         // The replication factor changes in the same write as the ring.
         let cluster = access::read(session, &cluster_path).await?.ok_or(Error::NotFounded)?;
-        let buckets = super::buckets::read_all(session).await?;
+        let buckets = super::buckets::read_all(session, &ring.value).await?;
         let again = session.exists(&ring_path).await?;
         if again.value.as_ref().is_none_or(|stat| stat.version != ring.stat.version) {
             return Ok(None);
@@ -112,11 +113,10 @@ impl Reader {
             stores: stores.iter().map(|(store, record)| (*store, record.stat.clone())).collect(),
             transfers: transfers.iter().map(|(store, record)| (*store, record.stat.clone())).collect(),
         };
-        let properties = |(name, record): (String, BucketRecord)| (name, record.properties);
         let view = View {
             cluster: cluster.value,
             ring: ring.value,
-            buckets: buckets.into_iter().map(properties).collect(),
+            buckets,
             stores: values(stores),
             live: values(live),
             alarms: values(alarms),
@@ -133,10 +133,9 @@ impl Reader {
 }
 
 /// Rejects a ring that has lost a group or a member, because a rebalance would leave their data behind.
-fn check_complete(ring: &RingRecord, buckets: &BTreeMap<String, BucketRecord>) -> Result<(), String> {
-    let groups = ring.groups();
-    for (name, record) in buckets {
-        if record.properties.is_transactional() && !groups.contains_key(name) {
+fn check_complete(ring: &RingRecord, buckets: &BucketMap) -> Result<(), String> {
+    for (name, settings) in buckets {
+        if settings.transactions && !ring.groups().contains_key(name) {
             return Err(format!("the transactional bucket '{name}' has no group"));
         }
     }

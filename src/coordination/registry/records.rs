@@ -5,30 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::compat::Bucket;
-use kv_core::group::GroupSpecs;
 use kv_core::id::{ClusterId, Epoch, NodeId, Start, StoreId};
 pub use kv_core::ring::change::Standing;
 use kv_core::ring::{Member, Ring, Slice, StandIn};
-use serde::de::{DeserializeOwned, Error as _};
-use serde::{Deserialize, Deserializer, Serialize};
+use kv_wire::bucket::BasicProperties;
+use serde::{Deserialize, Serialize};
 
-use super::compat::Extensions;
-use super::held::StoredHolds;
-use super::resharding::StoredReshardings;
-use super::shards::ShardedBuckets;
-
-// The released `RingRecord` cannot gain fields, so these are in its `rest`.
-pub(super) const GROUPS: &str = "groups";
-pub(super) const SHARDS: &str = "shards";
-pub(super) const CLOSED_GROUPS: &str = "closed_groups";
-/// The first ID of each set of closed groups that was to replace others, but never did.
-pub(super) const CANCELLED_GROUPS: &str = "cancelled_groups";
-pub(super) const HELD: &str = "held_buckets";
-/// By bucket, the epoch of the held shards that it has adopted. Those of an earlier epoch are their predecessors.
-pub(super) const ADOPTED: &str = "adopted_shards";
-pub(super) const RESHARDINGS: &str = "reshardings";
-pub(super) const POLICIES: &str = "policies";
+use super::ring_buckets::RingBuckets;
 
 /// The fields that this release does not know.
 pub type Rest = serde_json::Map<String, serde_json::Value>;
@@ -64,34 +47,13 @@ pub struct RingRecord {
     /// One per partition, with indices into `members`.
     #[serde(default)]
     pub slices: Vec<Slice<u16>>,
-    #[serde(flatten, deserialize_with = "checked_rest")]
+    #[serde(flatten)]
+    pub buckets: RingBuckets,
+    #[serde(flatten)]
     pub rest: Rest,
 }
 
-/// Rejects a ring whose groups or policies are undecodable, so that no reader or writer takes them for absent.
-fn checked_rest<'de, D: Deserializer<'de>>(from: D) -> Result<Rest, D::Error> {
-    let rest = Rest::deserialize(from)?;
-    decode_field::<GroupSpecs>(&rest, GROUPS).map_err(D::Error::custom)?;
-    decode_field::<ShardedBuckets>(&rest, SHARDS).map_err(D::Error::custom)?;
-    decode_field::<Vec<u64>>(&rest, CLOSED_GROUPS).map_err(D::Error::custom)?;
-    decode_field::<Vec<u64>>(&rest, CANCELLED_GROUPS).map_err(D::Error::custom)?;
-    decode_field::<StoredHolds>(&rest, HELD).map_err(D::Error::custom)?;
-    decode_field::<BTreeMap<String, Epoch>>(&rest, ADOPTED).map_err(D::Error::custom)?;
-    decode_field::<StoredReshardings>(&rest, RESHARDINGS).map_err(D::Error::custom)?;
-    decode_field::<Extensions>(&rest, POLICIES).map_err(D::Error::custom)?;
-    Ok(rest)
-}
-
-fn decode_field<T: DeserializeOwned + Default>(rest: &Rest, name: &str) -> Result<T, String> {
-    rest.get(name).map_or_else(|| Ok(T::default()), T::deserialize).map_err(|error| format!("{name}: {error}"))
-}
-
 impl RingRecord {
-    /// One of the fields that [`checked_rest`] has validated.
-    pub(super) fn checked_field<T: DeserializeOwned + Default>(&self, name: &str) -> T {
-        decode_field(&self.rest, name).unwrap_or_default()
-    }
-
     /// Converts a ring's slices to indices into `members`, which must include all of the ring's members.
     pub fn slices_of(ring: &Ring, members: &[RingMember]) -> Vec<Slice<u16>> {
         let number = |store: StoreId| members.iter().position(|member| member.store == store).map(|i| i as u16);
@@ -276,8 +238,8 @@ impl Live {
 /// `/kv/buckets/NAME`: a bucket with its own properties.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BucketRecord {
-    /// Omitted properties take their built-in defaults.
-    pub properties: Bucket,
+    /// Omitted properties take their built-in defaults. The ring record has the [others](super::Policies).
+    pub(super) properties: BasicProperties,
     /// The ring epoch that introduced these properties.
     pub epoch: Epoch,
     #[serde(flatten)]

@@ -8,13 +8,12 @@ use kv_core::id::Epoch;
 use kv_core::shard::{ReshardStage, Resharding, ShardSpec, check_growth};
 use kv_wire::boxed;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::access::{self, Attempts, WriteOutcome};
 use super::error::Error;
 use super::paths;
 use super::reading::{Versions, read_with_versions};
-use super::records::{BucketRecord, RESHARDINGS, RingRecord};
+use super::records::{BucketRecord, RingRecord};
 use super::shards::ShardList;
 use super::view::View;
 use crate::api::Session;
@@ -67,28 +66,25 @@ pub(super) fn decode_all(stored: StoredReshardings) -> BTreeMap<String, Reshardi
 }
 
 impl RingRecord {
-    pub fn reshardings(&self) -> BTreeMap<String, Resharding> {
-        decode_all(self.checked_field(RESHARDINGS))
+    pub fn reshardings(&self) -> &BTreeMap<String, Resharding> {
+        &self.buckets.reshardings
     }
 
     /// The first bucket whose keys are being copied to new shards.
     pub(super) fn copying_bucket(&self) -> Option<String> {
-        self.reshardings().into_iter().find(|(_, plan)| plan.is_copying()).map(|(bucket, _)| bucket)
+        self.reshardings().iter().find(|(_, plan)| plan.is_copying()).map(|(bucket, _)| bucket.clone())
     }
 
     pub(super) fn set_resharding(&mut self, bucket: &str, plan: Option<Resharding>) {
-        let mut plans = self.reshardings();
-        plans.remove(bucket);
-        plans.extend(plan.map(|plan| (bucket.to_owned(), plan)));
-        match plans.is_empty() {
-            true => self.rest.remove(RESHARDINGS),
-            false => self.rest.insert(RESHARDINGS.into(), json!(encode_all(&plans))),
+        match plan {
+            Some(plan) => self.buckets.reshardings.insert(bucket.into(), plan),
+            None => self.buckets.reshardings.remove(bucket),
         };
     }
 
     /// Moves the groups of a bucket from one phase to another.
     fn change_phase(&mut self, bucket: &str, from: Phase, to: Phase) {
-        let mut specs = self.groups().remove(bucket).unwrap_or_default();
+        let mut specs = self.shards(bucket).to_vec();
         for spec in specs.iter_mut().filter(|spec| spec.group.phase == from) {
             spec.group.phase = to;
         }
@@ -115,7 +111,7 @@ impl View {
     pub fn plan_resharding(&self, bucket: &str, count: u16) -> Result<Vec<ShardSpec>, Error> {
         let refuse = |reason: &str| Error::Invalid { reason: format!("bucket '{bucket}' keeps its shards: {reason}") };
         self.ring.check_not_held(bucket)?;
-        let parents = self.ring.groups().remove(bucket).ok_or_else(|| refuse("it is not transactional"))?;
+        let parents = self.ring.groups().get(bucket).ok_or_else(|| refuse("it is not transactional"))?;
         if let Some(plan) = self.ring.reshardings().get(bucket).filter(|plan| plan.is_running()) {
             return Err(refuse(&format!("its change to {} shards has not ended; wait, or cancel it", plan.count)));
         }
@@ -126,7 +122,7 @@ impl View {
         if parents.iter().any(|parent| parent.group.phase != Phase::Active) {
             return Err(refuse("it is changing or recovering; try again when that has ended"));
         }
-        let settings = BucketSettings { shards: count, ..self.bucket_settings().remove(bucket).unwrap_or_default() };
+        let settings = BucketSettings { shards: count, ..self.buckets.get(bucket).cloned().unwrap_or_default() };
         let mut next = self.ring.clone();
         // The IDs derive from the epoch, and the parents may have been created in the present one.
         next.epoch.counter += 1;
@@ -243,7 +239,7 @@ pub async fn advance_resharding(
 async fn store_count(session: &dyn Session, ring: &mut RingRecord, bucket: &str, count: u16) -> Result<Change, Error> {
     let path = paths::bucket(bucket)?;
     let record = access::read::<BucketRecord>(session, &path).await?.ok_or(Error::NotFounded)?;
-    let settings = BucketSettings { shards: count, ..ring.extensions().join(bucket, &record.value.properties) };
+    let settings = BucketSettings { shards: count, ..ring.settings_of(bucket, &record.value) };
     let properties = ring.store_bucket(bucket, &settings)?;
     access::set(path, &BucketRecord { properties, epoch: ring.epoch, ..record.value }, &record.stat)
 }

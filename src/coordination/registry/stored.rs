@@ -2,13 +2,18 @@
 //!
 //! The file is JSON. Its format number is decoded first, so that a newer file is not reported as damaged.
 
+use std::collections::BTreeMap;
+
 use kv_core::access::Users;
 use kv_core::bucket::Buckets;
 use kv_core::group::GroupSpecs;
+use kv_core::id::Epoch;
+use kv_core::ring::{Member, Slice};
+use kv_wire::bucket::BasicProperties;
 use serde::{Deserialize, Serialize};
 
-use super::compat::Extensions;
 use super::held::{self, StoredHolds};
+use super::policies::Policies;
 use super::resharding::{self, StoredReshardings};
 use super::shards::{self, ShardedBuckets};
 use crate::Membership;
@@ -32,17 +37,28 @@ struct FormatHeader {
 }
 
 #[derive(Serialize, Deserialize)]
-struct StoredFile<M, U> {
+struct StoredMembership {
+    epoch: Epoch,
+    partitions: u32,
+    replication: u8,
+    members: Vec<Member>,
+    #[serde(default)]
+    slices: Vec<Slice<u16>>,
+    buckets: BTreeMap<String, BasicProperties>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredFile<U> {
     format: u32,
-    membership: M,
+    membership: StoredMembership,
     /// The first release neither writes nor reads this field.
     users: Option<U>,
     #[serde(default, skip_serializing_if = "GroupSpecs::is_empty")]
     groups: GroupSpecs,
     #[serde(default, skip_serializing_if = "ShardedBuckets::is_empty")]
     shards: ShardedBuckets,
-    #[serde(default, skip_serializing_if = "Extensions::is_empty")]
-    policies: Extensions,
+    #[serde(default, skip_serializing_if = "Policies::is_empty")]
+    policies: Policies,
     #[serde(default, skip_serializing_if = "StoredReshardings::is_empty")]
     reshardings: StoredReshardings,
     #[serde(default, skip_serializing_if = "StoredHolds::is_empty")]
@@ -51,10 +67,22 @@ struct StoredFile<M, U> {
 
 pub fn encode_membership(membership: &Membership, users: &Users) -> Result<Vec<u8>, StoredError> {
     let (groups, shards) = shards::split(membership.buckets.groups());
-    let policies = Extensions::of(membership.buckets.configured());
+    let policies = Policies::of(membership.buckets.configured());
     Ok(serde_json::to_vec_pretty(&StoredFile {
         format: FORMAT,
-        membership,
+        membership: StoredMembership {
+            epoch: membership.epoch,
+            partitions: membership.partitions,
+            replication: membership.replication,
+            members: membership.members.clone(),
+            slices: membership.slices.clone(),
+            buckets: membership
+                .buckets
+                .configured()
+                .iter()
+                .map(|(name, bucket)| (name.clone(), bucket.into()))
+                .collect(),
+        },
         users: Some(users),
         groups,
         shards,
@@ -69,12 +97,13 @@ pub fn decode_membership(content: &[u8]) -> Result<(Membership, Users), StoredEr
     if format > FORMAT {
         return Err(StoredError::Newer { found: format });
     }
-    let stored: StoredFile<Membership, Users> = serde_json::from_slice(content)?;
-    let buckets = Buckets::resolve(stored.policies.join_all(&stored.membership.buckets.into()))
+    let stored: StoredFile<Users> = serde_json::from_slice(content)?;
+    let StoredMembership { epoch, partitions, replication, members, slices, buckets } = stored.membership;
+    let buckets = Buckets::resolve(stored.policies.join(&buckets))
         .with_groups(shards::join(stored.groups, stored.shards))
         .with_reshardings(resharding::decode_all(stored.reshardings))
         .with_held(held::decode_all(stored.held));
-    Ok((Membership { buckets, ..stored.membership }, stored.users.unwrap_or_default()))
+    Ok((Membership { epoch, partitions, replication, members, slices, buckets }, stored.users.unwrap_or_default()))
 }
 
 /// The file's content once the cluster has abandoned its history. Only [`recall_membership`] decodes that.
@@ -90,13 +119,9 @@ pub fn recall_membership(content: &[u8]) -> Option<Membership> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use kv_core::access::{Grant, Right, Scope, UserChange};
     use kv_core::bucket::{BucketSettings, Locality};
-    use kv_core::compat::Bucket;
-    use kv_core::id::{Epoch, NodeId, StoreId};
-    use kv_core::ring::Member;
+    use kv_core::id::{NodeId, StoreId};
 
     use super::*;
 
@@ -117,13 +142,21 @@ mod tests {
             replication: 3,
             members: vec![member],
             slices: vec!["0@1.2".parse().unwrap(); 16],
-            buckets: BTreeMap::from([("ü".to_owned(), Bucket { n: Some(2), ..Bucket::default() })]).into(),
+            buckets: Buckets::resolve(
+                [("ü".into(), BucketSettings { n: Some(2), ..BucketSettings::default() })].into(),
+            ),
         };
         let scope = Scope { bucket: Some("carts".into()), prefix: Some(vec![0xff, 0].into()) };
         let users = Users::default().changed("web", &UserChange::Add(None)).unwrap();
         let users = users.changed("web", &UserChange::Grant(vec![Grant { scope, right: Right::Read }])).unwrap();
-        let released = serde_json::to_vec(&serde_json::json!({ "format": 1, "membership": membership })).unwrap();
-        assert_eq!(decode_membership(&released).unwrap(), (membership.clone(), Users::default()));
+        let without_users = serde_json::json!({ "format": 1, "membership": {
+            "epoch": membership.epoch, "partitions": 16, "replication": 3,
+            "members": membership.members, "slices": membership.slices, "buckets": { "ü": { "n": 2 } },
+        } });
+        assert_eq!(
+            decode_membership(without_users.to_string().as_bytes()).unwrap(),
+            (membership.clone(), Users::default())
+        );
         let local = BucketSettings { n: Some(2), locality: Locality::Zone, ..BucketSettings::default() };
         let membership = Membership { buckets: Buckets::resolve([("ü".into(), local)].into()), ..membership };
         let content = encode_membership(&membership, &users).unwrap();

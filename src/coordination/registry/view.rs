@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::bucket::Buckets;
-use kv_core::compat::Bucket;
+use kv_core::bucket::{BucketMap, Buckets};
 use kv_core::id::{NodeId, Start, StoreId};
 
 use super::change::{ChangeRecord, PlanRecord, TransferRecord};
@@ -20,7 +19,7 @@ pub struct View {
     pub cluster: ClusterRecord,
     pub ring: RingRecord,
     /// The buckets with their own properties. `default` applies to all others.
-    pub buckets: BTreeMap<String, Bucket>,
+    pub buckets: BucketMap,
     /// Current and former stores.
     pub stores: BTreeMap<StoreId, StoreRecord>,
     /// The nodes that have a session.
@@ -51,10 +50,10 @@ impl View {
             replication: self.cluster.replication,
             members: self.ring.placed(),
             slices: self.ring.slices.clone(),
-            buckets: Buckets::resolve(self.bucket_settings())
-                .with_groups(self.ring.groups())
-                .with_reshardings(self.ring.reshardings())
-                .with_held(self.ring.held()),
+            buckets: Buckets::resolve(self.buckets.clone())
+                .with_groups(self.ring.groups().clone())
+                .with_reshardings(self.ring.reshardings().clone())
+                .with_held(self.ring.buckets.held.clone()),
         }
     }
 

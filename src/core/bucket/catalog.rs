@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{BucketSettings, CollectionMode, Locality, SizeLimit};
-use crate::compat::ReleasedBuckets;
+use super::{BucketKind, BucketSettings, CollectionMode, Locality, SizeLimit};
 use crate::database::DatabaseZero;
 use crate::key::DEFAULT_BUCKET;
 use crate::shard::{HeldShards, Resharding, Shard, ShardMap, ShardSpec};
@@ -40,7 +39,6 @@ pub struct Buckets {
     groups: ShardMap,
     reshardings: BTreeMap<String, Resharding>,
     held: BTreeMap<String, HeldShards>,
-    pub(crate) released: ReleasedBuckets,
 }
 
 impl Default for Buckets {
@@ -65,7 +63,6 @@ impl Buckets {
         let has_transactions =
             databases.databases_on_demand > 0 || configured.values().any(|settings| settings.transactions);
         let has_importer = configured.values().any(|settings| settings.importer.is_some());
-        let released = ReleasedBuckets::new(&configured, &inherited);
         Buckets {
             configured,
             effective,
@@ -79,7 +76,6 @@ impl Buckets {
             groups: ShardMap::new(),
             reshardings: BTreeMap::new(),
             held: BTreeMap::new(),
-            released,
         }
     }
 
@@ -219,6 +215,11 @@ impl Buckets {
     #[inline]
     pub fn is_sharded(&self, name: &[u8]) -> bool {
         self.has_shards && self.shards(name).len() > 1
+    }
+
+    /// Whether the bucket has `collections = merge`. For the bucket `types/TYPE/NAME`, `types/TYPE` can also set that.
+    pub fn merges(&self, name: &[u8]) -> bool {
+        self.settings(name).kind() == BucketKind::Merging
     }
 
     pub fn any_is_sharded(&self) -> bool {

@@ -10,7 +10,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_coordination::registry::compat::{EXTENSIONS_PATH, Extensions};
 use kv_core::access::Need;
 use kv_core::bucket::{BucketSettings, Buckets, Conflict, PROPERTIES, Property, QuorumSize, TYPES, type_of};
 use kv_core::id::Epoch;
@@ -55,12 +54,8 @@ pub async fn get(backend: &Backend, caller: &Caller, bucket: &[u8]) -> HttpResul
 
 /// All buckets and the replication factor. Without the coordination service, returns this node's copy.
 async fn load_buckets(backend: &Backend, gateway: &GatewayConnection) -> HttpResult<(Buckets, u8)> {
-    let get_extensions = TreeRequest::Get { path: EXTENSIONS_PATH.into(), sync: false };
-    if let Ok(TreeAnswer::Buckets(report)) = gateway.perform(TreeRequest::Buckets, TIMEOUT).await
-        && let Ok(TreeAnswer::Node(node)) = gateway.perform(get_extensions, TIMEOUT).await
-        && let Some(extensions) = Extensions::decode(&node.data)
-    {
-        return Ok((Buckets::resolve(extensions.join_report(&report.buckets)), report.replication));
+    if let Ok(TreeAnswer::Buckets(report)) = gateway.perform(TreeRequest::Buckets, TIMEOUT).await {
+        return Ok((Buckets::resolve(report.buckets.settings), report.replication));
     }
     backend.with_node(|node| {
         let view = node.ring.load();

@@ -67,7 +67,10 @@ struct Admitted {
 }
 
 enum Kind {
-    Client(NodeHandle),
+    Client {
+        node: NodeHandle,
+        version: u16,
+    },
     /// A client that wants to reach another node through this one.
     Relay(NodeHandle, NodeId),
     Peer {
@@ -89,7 +92,7 @@ impl Admitted {
     /// Applies the node that the client asked for, if any.
     fn bound_for(self, target: Option<NodeId>) -> Admitted {
         let kind = match (self.kind, target) {
-            (Kind::Client(node), Some(target)) if target != node.config.node.id => Kind::Relay(node, target),
+            (Kind::Client { node, .. }, Some(target)) if target != node.config.node.id => Kind::Relay(node, target),
             (kind, _) => kind,
         };
         Admitted { kind, ..self }
@@ -323,7 +326,7 @@ impl Handshake {
         let caller = node.log_in(anonymous, program, login)?;
         let permit = self.frontend.admit(Api::Native, self.from);
         let permit = permit.ok_or(Refusal::TooManyConnections { limit: config.limits.connections_max })?;
-        Ok((accepted(version, &node), Admitted { kind: Kind::Client(node), caller, permit: Some(permit) }))
+        Ok((accepted(version, &node), Admitted { kind: Kind::Client { node, version }, caller, permit: Some(permit) }))
     }
 
     fn hand_off(self, admitted: Admitted, stream: Stream) -> io::Result<()> {
@@ -354,7 +357,7 @@ async fn serve(
 ) -> io::Result<()> {
     let Admitted { kind, caller, permit: _permit } = admitted;
     match kind {
-        Kind::Client(node) => native::serve(node, caller, arbiter, stream.attach()?, stop).await,
+        Kind::Client { node, version } => native::serve(node, caller, version, arbiter, stream.attach()?, stop).await,
         Kind::Relay(node, target) => {
             drop(stop);
             // The connection to the target takes another descriptor.

@@ -33,6 +33,8 @@ use kv_wire::frame::{self, FrameReader};
 use kv_wire::message::{ToClient, ToNode};
 use kv_wire::net::Stream;
 use kv_wire::progress::Keepalive;
+use kv_wire::report::Inspection;
+use kv_wire::tree::TreeAnswer;
 use tokio::io::{AsyncRead, split};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
@@ -45,6 +47,7 @@ const GOODBYE_GRACE: Duration = Duration::from_millis(500);
 pub(super) async fn serve(
     node: NodeHandle,
     caller: Caller,
+    version: u16,
     arbiter: usize,
     stream: Stream,
     stop: watch::Receiver<bool>,
@@ -67,7 +70,7 @@ pub(super) async fn serve(
     let gateway = GatewayConnection::new(node.gateway.clone());
     let has_pinged = Cell::new(false);
     let session =
-        Rc::new(Session { node, caller, arbiter, answers: answers.clone(), reads, idle, gateway, has_pinged });
+        Rc::new(Session { node, caller, version, arbiter, answers: answers.clone(), reads, idle, gateway, has_pinged });
     let reader = FrameReader::new(read, limits.frames());
     let mut writing = pin!(answers.outbox.write_to(&mut write, limits.frame_bytes_max, idle));
     let served = tokio::select! {
@@ -152,6 +155,8 @@ impl Answers for ReadAnswers {
 struct Session {
     node: NodeHandle,
     caller: Caller,
+    /// Selects the encoding of buckets in reports.
+    version: u16,
     arbiter: usize,
     answers: Arc<SessionAnswers>,
     reads: Arc<ReadAnswers>,
@@ -270,14 +275,23 @@ impl Session {
                     Err(failure) => answers.answer(id, self.node.ring.load().ring.epoch, Err(failure)),
                 }
             }
-            ToNode::Inspect { id, what } => self.answer_later(async move |Session { node, caller, .. }| {
-                ToClient::Shown { id, result: node.show(caller, what).await.map(Box::new) }
-            }),
+            ToNode::Inspect { id, what } => {
+                self.answer_later(async move |Session { node, caller, version, .. }| {
+                    let mut result = node.show(caller, what).await;
+                    if let Ok(Inspection::Ring(report)) = &mut result {
+                        report.buckets.limit_to(*version);
+                    }
+                    ToClient::Shown { id, result: result.map(Box::new) }
+                })
+            }
             ToNode::Tree { id, timeout_ms, request } => {
-                self.answer_later(async move |Session { node, caller, gateway, .. }| {
+                self.answer_later(async move |Session { node, caller, gateway, version, .. }| {
                     let mut result = NodeHandle::ask_tree(caller, gateway, request.clone(), millis(timeout_ms)).await;
                     if result.is_ok() {
                         result = kv_redis::follow_bucket_change(node, &request).await.and(result);
+                    }
+                    if let Ok(TreeAnswer::Buckets(report)) = &mut result {
+                        report.buckets.limit_to(*version);
                     }
                     ToClient::Tree { id, result: result.map(Box::new) }
                 })

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_core::bucket::BucketSettings;
-use kv_core::compat::decode_buckets;
 use kv_core::group::home_partition;
 use kv_core::id::{NodeId, Partition};
 use kv_core::key::DEFAULT_BUCKET;
@@ -58,10 +57,10 @@ pub fn single_points(
     if ring.members().len() == 1 {
         return vec![];
     }
-    let default = buckets.iter().all(|(name, _)| name != DEFAULT_BUCKET);
+    let default = !buckets.contains_key(DEFAULT_BUCKET);
     let default = default.then(|| (DEFAULT_BUCKET.to_string(), BucketSettings::default()));
     let (mut found, mut by_needs) = (BTreeMap::<_, Vec<String>>::new(), BTreeMap::new());
-    for (name, bucket) in default.into_iter().chain(decode_buckets(buckets)) {
+    for (name, bucket) in default.into_iter().chain(buckets.settings.clone()) {
         let needs = Needs::of(&bucket, ring);
         let key = if let shards @ [_, ..] = shards_of(&name, all_shards) {
             let at_risk = shards.iter().filter(|shard| needs.is_minimum(shard.group.voters as usize));

@@ -5,15 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_cli_runtime::{CliError, CliFuture, Name};
 use kv_client::{Client, Listing};
-use kv_core::bucket::{BucketSettings, Buckets};
-use kv_core::compat::Bucket;
+use kv_coordination::registry::Policies;
+use kv_core::bucket::{BucketMap, BucketSettings, Buckets};
 use kv_core::database::{DatabaseZero, database_number};
 use kv_core::id::Epoch;
-use kv_core::key::DEFAULT_BUCKET;
+use kv_wire::bucket::{POLICIES_PATH, ReportedBuckets};
 use kv_wire::report::{Inspect, Inspection};
 use kv_wire::tree::{BucketsReport, TreeAnswer, TreeRequest};
 
-use crate::compat::read_extensions;
 use crate::members::ask_all;
 use crate::tree::Tree;
 
@@ -23,26 +22,41 @@ pub async fn read(client: &Client) -> Result<(BucketsReport, Buckets), CliError>
     let TreeAnswer::Buckets(report) = client.tree(TreeRequest::Buckets).await? else {
         return Err(CliError::unexpected_response());
     };
-    let configured = read_extensions(Tree { client, sync: true }).await?.join_report(&report.buckets);
+    let configured = complete(Tree { client, sync: true }, &report.buckets).await?;
     Ok((report, Buckets::resolve(configured)))
 }
 
-/// Any user may ask this, and the node needs no majority to answer.
+/// All properties of the buckets in a report. Only a node of release 0.1.7 must be asked again.
+pub async fn complete(tree: Tree<'_>, buckets: &ReportedBuckets) -> Result<BucketMap, CliError> {
+    if buckets.is_complete {
+        return Ok(buckets.settings.clone());
+    }
+    let policies = tree.read::<Policies>(POLICIES_PATH).await?.unwrap_or_default().value;
+    Ok(buckets.iter().map(|(name, basic)| (name.clone(), policies.complete(name, basic.clone()))).collect())
+}
+
+/// The buckets as a node has them now, which the client's own ring may not. Any user may ask this, and the node needs no
+/// majority to answer.
+pub async fn read_from_node(client: &Client) -> Result<Buckets, CliError> {
+    let Inspection::Ring(report) = client.inspect_any(Inspect::Ring).await? else {
+        return Err(CliError::unexpected_response());
+    };
+    Ok(Buckets::resolve(complete(Tree { client, sync: false }, &report.buckets).await?))
+}
+
 pub async fn database_zero(client: &Client) -> Result<DatabaseZero, CliError> {
-    let extensions = read_extensions(Tree { client, sync: false }).await?;
-    Ok(extensions.join(DEFAULT_BUCKET, &Bucket::default()).database_zero)
+    Ok(read_from_node(client).await?.database_zero())
 }
 
 /// The properties of a bucket, if it is transactional.
 pub fn transactional(client: &Client, name: impl AsRef<[u8]>) -> Option<BucketSettings> {
-    let ring = client.ring();
-    let (_, bucket) = ring.buckets.iter().find(|(other, _)| other.as_bytes() == name.as_ref())?;
-    Some(bucket.decode()).filter(|bucket| bucket.transactions)
+    let name = str::from_utf8(name.as_ref()).ok()?;
+    client.ring().buckets.get(name).filter(|bucket| bucket.transactions).cloned()
 }
 
 /// Creates those of the buckets that are unused Redis databases, so that [`transactional`] knows them.
 pub async fn create_databases(client: &Client, names: impl IntoIterator<Item = String>) -> Result<(), CliError> {
-    let is_known = |name: &String| client.ring().buckets.iter().any(|(known, _)| known == name);
+    let is_known = |name: &String| client.ring().buckets.contains_key(name);
     let mut unknown = Vec::from_iter(names);
     unknown.retain(|name| database_number(name.as_bytes()).is_some() && !is_known(name));
     if unknown.is_empty() {

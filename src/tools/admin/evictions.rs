@@ -10,9 +10,8 @@ use kv_wire::group::GroupReport;
 use kv_wire::report::{Inspect, Inspection};
 use tokio::time::sleep;
 
-use crate::compat::read_extensions;
+use crate::buckets;
 use crate::members::from_leaders;
-use crate::tree::Tree;
 
 /// How long a bucket may need to elect a leader, or to start an eviction that is due.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -158,8 +157,9 @@ async fn read_properties(client: &Client) -> Result<Buckets, CliError> {
     let Inspection::Ring(ring) = client.inspect_any(Inspect::Ring).await? else {
         return Err(CliError::unexpected_response());
     };
-    if !ring.buckets.iter().any(|(_, bucket)| bucket.is_transactional()) {
+    if !ring.buckets.values().any(|bucket| bucket.transactions) {
         return Ok(Buckets::default());
     }
-    Ok(Buckets::resolve(read_extensions(Tree { client, sync: true }).await?.join_report(&ring.buckets)))
+    // That node may not have applied a limit that was just set.
+    Ok(buckets::read(client).await?.1)
 }

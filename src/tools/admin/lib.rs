@@ -3,7 +3,6 @@
 pub mod acl;
 pub mod buckets;
 pub mod bulk_delete;
-pub mod compat;
 mod evictions;
 pub mod indexes;
 pub mod members;

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kv_admin::Tree;
-use kv_admin::compat::read_extensions;
+use kv_admin::buckets::complete;
 use kv_backup::losses;
 use kv_backup::manifest::{Manifest, checksum, to_json};
 use kv_backup::metadata::Metadata;
@@ -81,11 +81,10 @@ impl CatalogWriter {
         };
         let was_counted = self.current.borrow().as_ref().is_none_or(|current| current.ordinary.is_complete);
         let (ordinary, read) = tokio::join!(find_ordinary_keys(session, was_counted), async {
-            tokio::try_join!(read_extensions(tree), tree.get(FUNCTIONS), tree.get(ORDINARY_FLUSH))
+            tokio::try_join!(complete(tree, &report.buckets), tree.get(FUNCTIONS), tree.get(ORDINARY_FLUSH))
         });
-        let (extensions, functions, flush) = read?;
+        let (buckets, functions, flush) = read?;
         let ordinary_flush = flush.and_then(|znode| serde_json::from_slice(&znode.data).ok());
-        let buckets = extensions.join_report(&report.buckets);
         let functions_version = functions.map(|znode| znode.stat.version);
         let known = self.current.borrow().clone();
         let known = known.filter(|known| session.index.borrow().catalogs.contains_key(&known.period.taken_ms));

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use kv_coordination::registry::compat::Extensions;
+use kv_coordination::registry::Policies;
 use kv_core::bucket::{BucketMap, BucketSettings};
-use kv_core::compat::Bucket;
 use kv_core::key::DEFAULT_BUCKET;
+use kv_wire::bucket::BasicProperties;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::gap::{Gap, Scope};
@@ -48,27 +48,28 @@ pub fn infer_gaps(manifest: &Manifest) -> Option<Vec<Gap>> {
 /// The keys of `manifest.json` that describe the buckets.
 #[derive(Serialize, Deserialize)]
 pub struct ManifestBuckets {
-    buckets: BTreeMap<String, Bucket>,
+    buckets: BTreeMap<String, BasicProperties>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     transactional_buckets: Vec<String>,
-    #[serde(default, skip_serializing_if = "Extensions::is_empty")]
-    policies: Extensions,
+    #[serde(default, skip_serializing_if = "Policies::is_empty")]
+    policies: Policies,
 }
 
 impl ManifestBuckets {
     pub fn write<S: Serializer>(all: &BucketMap, to: S) -> Result<S::Ok, S::Error> {
-        let ordinary = |settings: &BucketSettings| Bucket::encode(settings).with_transactions(false);
+        let ordinary = |settings: &BucketSettings| BasicProperties::from(&settings.with_transactions(false));
         let buckets = all.iter().map(|(name, settings)| (name.clone(), ordinary(settings))).collect();
         let transactional_buckets = all.keys().filter(|name| all[*name].transactions).cloned().collect();
-        ManifestBuckets { buckets, transactional_buckets, policies: Extensions::of(all) }.serialize(to)
+        ManifestBuckets { buckets, transactional_buckets, policies: Policies::of(all) }.serialize(to)
     }
 
     pub fn read<'de, D: Deserializer<'de>>(from: D) -> Result<BucketMap, D::Error> {
-        let ManifestBuckets { mut buckets, transactional_buckets, policies } = Self::deserialize(from)?;
-        for (_, bucket) in buckets.iter_mut().filter(|(name, _)| transactional_buckets.contains(name)) {
-            *bucket = bucket.with_transactions(true);
+        let ManifestBuckets { buckets, transactional_buckets, policies } = Self::deserialize(from)?;
+        let mut buckets = policies.join(&buckets);
+        for (name, bucket) in &mut buckets {
+            bucket.transactions |= transactional_buckets.contains(name);
         }
-        Ok(policies.join_all(&buckets))
+        Ok(buckets)
     }
 }
 
@@ -97,8 +98,9 @@ mod tests {
 
     #[test]
     fn a_manifest_keeps_its_released_keys() {
+        let small = BucketSettings { n: Some(2), ..BucketSettings::default() };
         let released = json!({
-            "buckets": { "cache": Bucket::default(), "default": Bucket { n: Some(2), ..Bucket::default() } },
+            "buckets": { "cache": BasicProperties::default(), "default": BasicProperties::from(&small) },
             "transactional_buckets": ["cache"],
             "policies": { "cache": { "max_bytes": 1000, "eviction": "lru" }, "default": { "locality": "zone" } },
         });

@@ -4,12 +4,12 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use kv_admin::compat::read_extensions;
+use kv_admin::buckets::complete;
 use kv_admin::{Tree, indexes};
 use kv_cli_runtime::{CliError, Exit, Interrupt, Progress, note};
 use kv_client::{Backup, Client};
-use kv_core::bucket::{BucketMap, Property};
-use kv_core::compat::{decode_buckets, is_extension};
+use kv_coordination::registry::Policies;
+use kv_core::bucket::BucketMap;
 use kv_core::id::NodeId;
 use kv_core::transfer::Pace;
 use kv_wire::tree::{TreeAnswer, TreeRequest};
@@ -132,18 +132,20 @@ async fn read_indexes(
 
 /// Keys are backed up even while the coordination service is unavailable, with whatever metadata can be read.
 async fn read_metadata(client: &Client) -> Result<(BucketMap, Option<Metadata>, LossIds), CliError> {
-    let (buckets, sync) = match client.tree(TreeRequest::Buckets).await {
+    let (reported, sync) = match client.tree(TreeRequest::Buckets).await {
         Ok(TreeAnswer::Buckets(report)) => (report.buckets, true),
         _ => (client.ring().buckets.clone(), false),
     };
     let tree = Tree { client, sync };
-    let (extensions, metadata) = match tokio::try_join!(read_extensions(tree), Metadata::read(tree)) {
+    let (buckets, metadata) = match tokio::try_join!(complete(tree, &reported), Metadata::read(tree)) {
         Ok(read) => read,
         Err(error) if error.exit() == Exit::Denied => return Err(error),
         Err(error) => {
             note(format_args!("warning: this backup will not include users or znodes, nor indexes: {error}"));
-            note(format_args!("warning: nor will it include the properties {}", Property::names(is_extension)));
-            return Ok((decode_buckets(&buckets), None, LossIds::new()));
+            if !reported.is_complete {
+                note(format_args!("warning: nor will it include the properties {}", Policies::names()));
+            }
+            return Ok((reported.settings, None, LossIds::new()));
         }
     };
     if !sync {
@@ -152,5 +154,5 @@ async fn read_metadata(client: &Client) -> Result<(BucketMap, Option<Metadata>, 
     metadata.warn_if_incomplete();
     // Without them, the backup counts as older than every loss, and is kept longer.
     let losses = losses::read(tree).await.unwrap_or_default();
-    Ok((extensions.join_report(&buckets), Some(metadata), losses))
+    Ok((buckets, Some(metadata), losses))
 }

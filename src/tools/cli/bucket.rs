@@ -1,15 +1,13 @@
 //! `kv-cli bucket`: shows and changes bucket properties, and drops buckets.
 
 use clap::{Args, Subcommand};
-use kv_admin::Tree;
 use kv_admin::buckets::{await_applied, read};
-use kv_admin::compat::read_extensions;
 use kv_cli_runtime::{CliError, Exit, Name, note};
 use kv_client::{Client, ClientError};
 use kv_core::bucket::{BucketSettings, Buckets, PROPERTIES, Property};
-use kv_core::compat::is_extension;
 use kv_core::id::Epoch;
 use kv_core::shard::SHARDS_MAX;
+use kv_wire::bucket::BasicProperties;
 use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 use serde_json::json;
 
@@ -95,7 +93,9 @@ impl List {
             !matches!(property.name, "database_zero" | "databases_on_demand")
                 && buckets.clone().any(|(_, bucket)| property.is_set(bucket))
         };
-        let columns = Vec::from_iter(PROPERTIES.iter().filter(|property| !is_extension(property) || is_used(property)));
+        let columns = Vec::from_iter(
+            PROPERTIES.iter().filter(|property| BasicProperties::include(property) || is_used(property)),
+        );
         for Property { name, .. } in &columns {
             table.add_column(&name.to_uppercase().replace('_', " "), OPTIONAL.iter().position(|other| other == name));
         }
@@ -131,7 +131,7 @@ impl Get {
         let client = connection.connect(None).await?;
         let (report, all) = read(&client).await?;
         note_if_mistaken(&client, Some(&self.name)).await;
-        let own = report.buckets.iter().any(|(name, _)| Some(name.as_str()) == self.name.as_text());
+        let own = self.name.as_text().is_some_and(|name| report.buckets.contains_key(name));
         if all.is_unused_database(self.name.as_ref()) && !output.is_json() {
             output.line(format_args!("bucket {} is a Redis database that its first write will create", self.name));
         } else if !own && !output.is_json() {
@@ -215,16 +215,15 @@ async fn set(
     // The properties of the first release only set the defaults of requests.
     let sets_mode = properties.iter().any(|(name, _)| Property::named(name).is_ok_and(|known| known.since > 1));
     let answer = send(client, name, properties).await.map_err(advised)?;
-    let TreeAnswer::BucketSet { epoch, replication, bucket } = answer else {
+    let TreeAnswer::BucketSet { epoch, .. } = answer else {
         return Err(CliError::unexpected_response());
     };
     if sets_mode {
         await_applied(client, epoch).await;
     }
-    let extensions = read_extensions(Tree { client, sync: true }).await;
-    let extensions = extensions.inspect_err(|_| note("note: the properties were set, but cannot be shown"))?;
-    let all = Buckets::resolve(extensions.join_report(&[(name.into(), bucket)]));
-    print(&Name::new(name), true, &all, replication, epoch, output);
+    let (report, all) =
+        read(client).await.inspect_err(|_| note("note: the properties were set, but cannot be shown"))?;
+    print(&Name::new(name), true, &all, report.replication, report.epoch, output);
     Ok(())
 }
 

@@ -23,7 +23,7 @@ pub async fn shard_reports(client: &Client) -> Result<Vec<ShardReport>, CliError
 /// One report for each transactional bucket.
 pub async fn reports(client: &Client) -> Result<Vec<GroupReport>, ClientError> {
     let ring = client.ring();
-    let buckets = ring.buckets.iter().filter(|(_, bucket)| bucket.is_transactional());
+    let buckets = ring.buckets.iter().filter(|(_, bucket)| bucket.transactions);
     let mut led = if buckets.clone().next().is_some() { from_leaders(client).await? } else { BTreeMap::new() };
     let leaderless = |name: &String| GroupReport { bucket: name.clone(), ..Default::default() };
     Ok(buckets.map(|(name, _)| led.remove(name).unwrap_or_else(|| leaderless(name))).collect())

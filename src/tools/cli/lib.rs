@@ -14,7 +14,6 @@ mod bucket_drop;
 mod certs;
 mod cluster;
 mod command;
-mod compat;
 mod completions;
 mod confirm;
 mod connection;

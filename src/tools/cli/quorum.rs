@@ -55,7 +55,7 @@ impl QuorumRequest<'_> {
     ) -> Vec<String> {
         let ring = &report.ring;
         let options = self.options;
-        let buckets = Buckets::resolve(kv_core::compat::decode_buckets(&report.buckets));
+        let buckets = Buckets::resolve(report.buckets.settings.clone());
         let bucket = buckets.settings(options.bucket.as_ref());
         let n = options.n.or(bucket.n).map_or(ring.replication, |n| n.min(ring.replication));
         if bucket.transactions {

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use kv_cli_runtime::{CliError, Exit, Name};
-use kv_core::bucket::BucketMap;
-use kv_core::compat::decode_buckets;
+use kv_core::bucket::{BucketMap, BucketSettings, PROPERTIES};
 use kv_core::id::{NodeId, Partition};
 use kv_core::ring::Ring as Owners;
 use kv_core::sort::ColdSort;
+use kv_wire::bucket::BasicProperties;
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
@@ -62,7 +62,7 @@ impl Ring {
         let ring = &report.ring;
         if output.is_json() {
             let buckets: BTreeMap<_, _> =
-                report.buckets.iter().map(|(name, bucket)| (name, crate::compat::reported_json(bucket))).collect();
+                report.buckets.iter().map(|(name, bucket)| (name, basic_json(bucket))).collect();
             output.json(&json!({
                 "cluster": report.cluster,
                 "epoch": ring.epoch.to_string(),
@@ -86,7 +86,7 @@ impl Ring {
             output.paragraph().line(format_args!("{moving}; `kv-cli{cluster} cluster watch` shows progress"));
         }
         if !report.buckets.is_empty() {
-            output.paragraph().table(&buckets(&decode_buckets(&report.buckets), ring.replication));
+            output.paragraph().table(&buckets(&report.buckets, ring.replication));
         }
         if self.partitions {
             let mut table = Table::new(["PARTITION", "PRIMARIES"]);
@@ -95,6 +95,13 @@ impl Ring {
         }
         Ok(Exit::Done)
     }
+}
+
+/// The properties that every node reports. `kv-cli bucket list` has all.
+fn basic_json(bucket: &BucketSettings) -> serde_json::Value {
+    let mut all = json!(bucket);
+    let basic = PROPERTIES.iter().filter(|property| BasicProperties::include(property));
+    basic.map(|property| (property.name, all[property.name].take())).collect()
 }
 
 fn all_partitions(ring: &Owners) -> impl Iterator<Item = Partition> {

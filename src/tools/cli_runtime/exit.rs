@@ -4,8 +4,8 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
-use kv_client::servers::BadServers;
 use kv_client::ClientError;
+use kv_client::servers::BadServers;
 use kv_wire::tree::TreeFailure;
 use tokio::task::JoinError;
 

@@ -166,13 +166,13 @@ impl Transactions {
     async fn cancel(&self, session: &dyn Session, bucket: &str) -> Result<ReshardPlan, Failure> {
         loop {
             let view = self.read_registry(session).await?;
-            let specs = view.ring.groups().remove(bucket).unwrap_or_default();
-            let Some(plan) = view.ring.reshardings().remove(bucket).filter(|plan| plan.is_copying()) else {
+            let specs = view.ring.shards(bucket);
+            let Some(plan) = view.ring.reshardings().get(bucket).filter(|plan| plan.is_copying()) else {
                 let reason = format!("bucket '{bucket}' has no resharding that can be cancelled");
                 return Err(Failure::Invalid(reason));
             };
             let step = ReshardStep::TurnBack { reason: CANCELLED.into(), at_ms: self.node().env.wall_ms() };
-            let result = registry::advance_resharding(session, bucket, &specs, &plan, &step).await;
+            let result = registry::advance_resharding(session, bucket, specs, plan, &step).await;
             if result.map_err(|error| self.write_failure(error))? {
                 self.read_registry(session).await?;
                 let shards_before = specs.len() as u16;

@@ -97,7 +97,11 @@ impl FakeNode {
                 Some(ToClient::Answer { id, epoch: ring.epoch, result })
             }
             ToNode::Inspect { id, what: Inspect::Ring } => {
-                let report = RingReport { cluster: "fake".into(), ring: ring.clone(), buckets: vec![] };
+                let report = RingReport {
+                    cluster: "fake".into(),
+                    ring: ring.clone(),
+                    buckets: kv_core::bucket::BucketMap::new().into(),
+                };
                 Some(ToClient::Shown { id, result: Ok(Box::new(Inspection::Ring(report))) })
             }
             ToNode::Inspect { id, .. } => {

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kv_core::compat::Bucket;
+use kv_core::bucket::BucketSettings;
 use kv_core::id::{Epoch, NodeId, StoreId};
 use kv_core::request::{Answer, Failure, Request};
 use kv_core::ring::{Member, Ring};
@@ -83,10 +83,14 @@ struct State {
 
 impl Shared {
     /// A first ring over these nodes, and an empty memory.
-    pub fn new(nodes: Vec<(NodeId, String)>, replication: u8, buckets: Vec<(String, Bucket)>) -> Shared {
+    pub fn new(nodes: Vec<(NodeId, String)>, replication: u8, buckets: Vec<(String, BucketSettings)>) -> Shared {
         let members = nodes.into_iter().map(|(id, address)| member(id, address)).collect();
         let ring = Ring::new(Epoch { generation: 0, counter: 1 }, 64, replication, members).unwrap();
-        let ring = Arc::new(Mutex::new(RingReport { cluster: CLUSTER.into(), ring, buckets }));
+        let ring = Arc::new(Mutex::new(RingReport {
+            cluster: CLUSTER.into(),
+            ring,
+            buckets: kv_core::bucket::BucketMap::from_iter(buckets).into(),
+        }));
         Shared { ring, memory: Arc::default() }
     }
 }
@@ -98,7 +102,7 @@ impl FakeCluster {
     }
 
     /// The same with buckets of their own.
-    pub async fn start_with(count: u32, replication: u8, buckets: Vec<(String, Bucket)>) -> FakeCluster {
+    pub async fn start_with(count: u32, replication: u8, buckets: Vec<(String, BucketSettings)>) -> FakeCluster {
         let mut listeners = Vec::new();
         for id in 1..=count {
             listeners.push((NodeId(id), Listener::bind("127.0.0.1:0").await.unwrap()));

@@ -68,7 +68,7 @@ impl FakeCluster {
             nodes: nodes.collect(),
             voters: vec![NodeId(1)],
             auto_remove_after_ms: None,
-            buckets: self.ring.lock().unwrap().buckets.iter().cloned().collect(),
+            buckets: self.ring.lock().unwrap().buckets.settings.clone(),
         };
         for node in &self.nodes {
             node.open_session(&service).await;

@@ -55,7 +55,7 @@ pub(super) fn can_be_forced(view: &View, refusal: &Refusal) -> bool {
 /// Fails if a bucket's properties would be invalid with the factor `to`, or would promise less.
 pub(super) fn check_buckets(view: &View, to: u8) -> Result<(), Error> {
     let from = target(view, Direction::Forward);
-    for (name, bucket) in &view.bucket_settings() {
+    for (name, bucket) in &view.buckets {
         // With a single replica, every size is a majority by accident.
         let is_weaker =
             || from > 1 && guarantees(bucket, from).into_iter().zip(guarantees(bucket, to)).any(|(was, is)| was && !is);

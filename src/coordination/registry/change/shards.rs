@@ -16,7 +16,7 @@ use super::situation::{plan, target};
 
 /// Directs the shards of `ring`, which is to follow that of `view`, to their goals. Returns whether any has changed.
 pub(super) fn direct(view: &View, ring: &mut RingRecord) -> bool {
-    let buckets = ring.sharded();
+    let buckets = Vec::from_iter(ring.sharded().map(|(name, specs)| (name.clone(), specs.clone())));
     if buckets.is_empty() {
         return false;
     }
@@ -25,11 +25,11 @@ pub(super) fn direct(view: &View, ring: &mut RingRecord) -> bool {
     let placement = ring.placement(slices.map(|(number, slice)| target.of(Partition(number as u16), &slice)).collect());
     let mut has_changed = false;
     for (name, before) in buckets {
-        let mut specs = before.0.clone();
-        for (spec, goal) in specs.iter_mut().zip(goals(view, &placement, &name, &before.0)) {
+        let mut specs = before.clone();
+        for (spec, goal) in specs.iter_mut().zip(goals(view, &placement, &name, &before)) {
             spec.move_to(goal, ring.epoch);
         }
-        if specs != before.0 {
+        if specs != before {
             ring.set_groups(&name, specs);
             has_changed = true;
         }
@@ -38,12 +38,12 @@ pub(super) fn direct(view: &View, ring: &mut RingRecord) -> bool {
 }
 
 pub(super) fn are_moving(ring: &RingRecord) -> bool {
-    ring.sharded().values().flat_map(|list| &list.0).any(ShardSpec::is_moving)
+    ring.sharded().flat_map(|(_, specs)| specs).any(ShardSpec::is_moving)
 }
 
 /// The shards that the staged actions would move.
 pub fn planned_shard_moves(view: &View) -> Vec<ShardMove> {
-    let buckets = view.ring.sharded();
+    let buckets = Vec::from_iter(view.ring.sharded());
     if buckets.is_empty() {
         return vec![];
     }
@@ -57,8 +57,8 @@ pub fn planned_shard_moves(view: &View) -> Vec<ShardMove> {
         Vec::from_iter(only.map(|party| party.node))
     };
     let mut moves = vec![];
-    for (bucket, list) in buckets {
-        for ((shard, before), after) in (0..).zip(places(&list.0)).zip(goals(view, &placement, &bucket, &list.0)) {
+    for (bucket, specs) in buckets {
+        for ((shard, before), after) in (0..).zip(places(specs)).zip(goals(view, &placement, bucket, specs)) {
             if *before != after {
                 let from = nodes_only_in(before, &after);
                 moves.push(ShardMove { bucket: bucket.clone(), shard, from, to: nodes_only_in(&after, before) });
@@ -74,6 +74,6 @@ fn places(specs: &[ShardSpec]) -> impl Iterator<Item = &Vec<StoreId>> {
 
 fn goals(view: &View, placement: &Placement, name: &str, specs: &[ShardSpec]) -> Vec<Vec<StoreId>> {
     let heirs = target(view).heirs;
-    let bucket = view.bucket_settings().remove(name).unwrap_or_default();
+    let bucket = view.buckets.get(name).cloned().unwrap_or_default();
     placement.balance(places(specs).map(|stores| inherited(stores, &heirs)).collect(), &bucket)
 }

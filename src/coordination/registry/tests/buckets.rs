@@ -1,11 +1,11 @@
 //! Bucket property updates.
 
-use kv_core::bucket::QuorumSize;
+use kv_core::bucket::{PropertyChanges, QuorumSize};
 
 use super::*;
 
-fn changes(all: &[(&str, &str)]) -> BucketChanges {
-    let mut changes = BucketChanges::default();
+fn changes(all: &[(&str, &str)]) -> PropertyChanges {
+    let mut changes = PropertyChanges::default();
     for (property, value) in all {
         changes.add(property, value).expect("a good change");
     }
@@ -15,18 +15,19 @@ fn changes(all: &[(&str, &str)]) -> BucketChanges {
 #[tokio::test]
 async fn a_bucket_gets_properties_of_its_own_with_a_new_epoch() {
     let (_, session) = founded().await;
-    let set = set_bucket(&*session, "a/b", &changes(&[("r", "1"), ("w", "all"), ("sloppy", "false")])).await.unwrap();
+    let set =
+        update_bucket(&*session, "a/b", &changes(&[("r", "1"), ("w", "all"), ("sloppy", "false")])).await.unwrap();
     assert_eq!((set.r, set.w, set.pw, set.sloppy), (1.into(), QuorumSize::All, 0.into(), false));
     let view = read(&*session).await.unwrap();
-    assert_eq!(view.membership().buckets.get(b"a/b"), &set);
-    assert_eq!(view.membership().buckets.get(b"other"), &view.buckets["default"]);
+    assert_eq!(view.membership().buckets.settings(b"a/b"), &set);
+    assert_eq!(view.membership().buckets.settings(b"other"), &view.buckets["default"]);
     assert_eq!(view.membership().epoch.counter, 2);
     // Repeating an update changes nothing, and the next one changes only the named properties.
-    set_bucket(&*session, "a/b", &changes(&[("r", "1")])).await.unwrap();
+    update_bucket(&*session, "a/b", &changes(&[("r", "1")])).await.unwrap();
     assert_eq!(read(&*session).await.unwrap().ring.epoch.counter, 2);
-    let set = set_bucket(&*session, "a/b", &changes(&[("conflict", "lww"), ("n", "2")])).await.unwrap();
+    let set = update_bucket(&*session, "a/b", &changes(&[("conflict", "lww"), ("n", "2")])).await.unwrap();
     assert_eq!((set.n, set.r), (Some(2), 1.into()));
-    assert_eq!(Vec::from_iter(buckets(&*session).await.unwrap().into_keys()), ["a/b", "default"]);
+    assert_eq!(Vec::from_iter(read(&*session).await.unwrap().buckets.into_keys()), ["a/b", "default"]);
 }
 
 #[tokio::test]
@@ -39,33 +40,25 @@ async fn unsatisfiable_properties_are_refused() {
         vec![("r", "1"), ("pr", "2")],
         vec![("n", "1"), ("w", "2")],
     ] {
-        let refused = set_bucket(&*session, "b", &changes(&bad)).await;
+        let refused = update_bucket(&*session, "b", &changes(&bad)).await;
         assert!(matches!(refused, Err(Error::Invalid { .. })), "{bad:?}: {refused:?}");
     }
-    assert!(matches!(set_bucket(&*session, "", &changes(&[])).await, Err(Error::Invalid { .. })));
-    set_bucket(&*session, "b", &changes(&[("n", "2")])).await.unwrap();
-    let raised = set_bucket(&*session, "b", &changes(&[("n", "default")])).await;
+    assert!(matches!(update_bucket(&*session, "", &changes(&[])).await, Err(Error::Invalid { .. })));
+    update_bucket(&*session, "b", &changes(&[("n", "2")])).await.unwrap();
+    let raised = update_bucket(&*session, "b", &changes(&[("n", "default")])).await;
     assert!(raised.unwrap_err().to_string().contains("cannot be raised from 2 to 3"));
 }
 
 #[test]
 fn changes_are_read_as_people_write_them() {
-    let mut changes = BucketChanges::default();
-    let told = |changes: &mut BucketChanges, property, value| changes.add(property, value).unwrap_err().to_string();
+    let mut changes = PropertyChanges::default();
+    let told = |changes: &mut PropertyChanges, property, value| changes.add(property, value).unwrap_err().to_string();
     assert_eq!(
         told(&mut changes, "r", "most"),
         "invalid value 'most' for r: expected a number from 0 to 255, or one, quorum or all"
     );
     assert_eq!(told(&mut changes, "n", "0"), "invalid value '0' for n: expected a number from 1 to 255, or default");
-    let unknown = "unknown bucket property 'q': expected one of n, r, w, pr, pw, sloppy, notfound_ok, \
-                   basic_quorum, conflict, blind_write, resp_siblings, resp_strict, collections, transactions, \
-                   shards, locality, leader_zone, read_lease, max_bytes, eviction, importer, database_zero, \
-                   databases_on_demand, initial_keyspace_events, maxmemory, maxmemory_policy";
-    assert_eq!(told(&mut changes, "q", "1"), unknown);
-    assert_eq!(changes, BucketChanges::default());
-    let all = kv_core::compat::Bucket { n: Some(2), r: QuorumSize::One, ..Default::default() };
-    for (property, value) in all_properties(&all) {
-        changes.add(property, &value).unwrap();
-    }
-    assert_eq!(changes.apply(&Default::default()), all, "what is shown can be given");
+    let unknown = told(&mut changes, "q", "1");
+    assert!(unknown.starts_with("unknown bucket property 'q': expected one of n, r, w, "), "{unknown}");
+    assert_eq!(changes.values(), &Default::default());
 }

@@ -1,7 +1,7 @@
 //! Registration scenarios.
 
 use kv_config::ClusterConfig;
-use kv_core::compat::Bucket;
+use kv_core::bucket::BucketSettings;
 use kv_core::id::{Epoch, Partition};
 use kv_wire::handshake;
 
@@ -28,7 +28,7 @@ async fn invalid_bootstrap_is_refused() {
     let twice = Founding { nodes: [founding(7).nodes, founding(7).nodes].concat(), ..founding(7) };
     let strange_voter = Founding { voters: vec![NodeId(9)], ..founding(7) };
     let odd_partitions = Founding { partitions: 15, ..founding(7) };
-    let unmet = BTreeMap::from([("b".into(), kv_core::compat::Bucket { n: Some(4), ..Default::default() })]);
+    let unmet = BTreeMap::from([("b".into(), BucketSettings { n: Some(4), ..Default::default() })]);
     for bad in [twice, strange_voter, odd_partitions, Founding { buckets: unmet, ..founding(7) }] {
         let refused = found(&*session, &bad, 1, &mut counted()).await;
         assert!(matches!(refused, Err(Error::Invalid { .. })), "{refused:?}");
@@ -299,7 +299,7 @@ async fn configuration_differences_are_reported() {
     config.nodes = founding(7).nodes.into_iter().map(|(entry, _)| entry).collect();
     config.coordination.auto_remove_after_ms = Some(60_000);
     let mut view = read(&*session).await.unwrap();
-    view.buckets.insert("only the cluster's".into(), Bucket { n: Some(1), ..Bucket::default() });
+    view.buckets.insert("only the cluster's".into(), BucketSettings { n: Some(1), ..BucketSettings::default() });
     assert_eq!(differences(&view, &config), Vec::<String>::new());
     config.coordination.auto_remove_after_ms = None;
     config.nodes[0].zone = "far".into();

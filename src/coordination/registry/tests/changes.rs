@@ -528,8 +528,13 @@ fn the_largest_ring_in_motion_can_be_kept() {
     };
     let slice: Slice<u16> = "997,998,999>997,998,996-995@1.1000000".parse().unwrap();
     let epoch = slice.since;
-    let ring =
-        RingRecord { epoch, members: (0..1000).map(member).collect(), slices: vec![slice; 1 << 14], rest: Rest::new() };
+    let ring = RingRecord {
+        epoch,
+        members: (0..1000).map(member).collect(),
+        slices: vec![slice; 1 << 14],
+        buckets: Default::default(),
+        rest: Rest::new(),
+    };
     let bytes = serde_json::to_vec(&ring).unwrap().len() as u64;
     assert!(bytes < crate::tree::Limits::default().write_bytes_max, "{bytes} bytes");
 }
@@ -574,9 +579,9 @@ async fn a_replication_factor_must_suit_the_nodes_and_buckets() {
     assert_eq!(failure(nodes.commit(&[factor(4)]).await), ChangeFailure::Refused(vec![too_few]));
     assert_eq!(failure(nodes.commit(&[factor(3)]).await), ChangeFailure::Refused(vec![Refusal::Nothing]));
     let set = async |property, value| {
-        let mut changes = BucketChanges::default();
+        let mut changes = kv_core::bucket::PropertyChanges::default();
         changes.add(property, value).unwrap();
-        set_bucket(nodes.any(), "b", &changes).await
+        update_bucket(nodes.any(), "b", &changes).await
     };
     for (property, value, refused) in [("w", "3", 2), ("w", "2", 4), ("n", "3", 2)] {
         set(property, value).await.unwrap();

@@ -58,7 +58,7 @@ async fn updates_keep_unknown_fields_of_groups_and_policies() {
     .await;
     set(&*session, "other", "transactions", "true").await.unwrap();
     set(&*session, "jobs", "max_bytes", "none").await.unwrap();
-    let group = &read(&*session).await.unwrap().ring.groups()["jobs"];
+    let group = &read(&*session).await.unwrap().ring.shards("jobs").to_vec();
     replace_groups(&*session, "jobs", group, group).await.unwrap();
 
     let ring = stored_ring(&*session).await;

@@ -3,6 +3,7 @@
 mod buckets;
 mod cases;
 mod changes;
+mod encoding;
 mod held;
 mod history;
 mod malformed;

@@ -245,10 +245,9 @@ impl Watcher {
             }
             if !self.compared && !parts.config.node.joins() {
                 let cluster = &parts.config.cluster;
-                let buckets = cluster.buckets.clone();
-                let differences = registry::differences_with(&view, cluster, &buckets);
+                let differences = registry::differences(&view, cluster);
                 differences.iter().for_each(|told| log::warn!("{told}"));
-                match registry::store_ordinary_choices(session, &view, buckets).await {
+                match registry::store_ordinary_choices(session, &view, cluster.buckets.clone()).await {
                     Err(Error::Invalid { reason }) => {
                         log::error!("resp_strict=false holds only on this node: {reason}")
                     }

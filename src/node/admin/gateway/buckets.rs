@@ -4,22 +4,21 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use kv_coordination::api::Session;
-use kv_coordination::registry::compat::EXTENSIONS_PATH;
 use kv_coordination::registry::{self, View};
 use kv_core::bucket::{BucketSettings, Buckets, PROPERTIES, PropertyChanges};
-use kv_core::compat::Bucket;
 use kv_core::group::Phase;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_core::recovery::Availability;
 use kv_core::request::Failure;
+use kv_wire::bucket::{BasicProperties, POLICIES_PATH};
 use kv_wire::handshake::PEER_VERSION_MIN;
 use kv_wire::tree::{BucketsReport, NodeStat, TreeAnswer, TreeFailure, TreeNode};
 
 use super::Gateway;
 use crate::redis::Feature;
 
-/// More than the number of properties that a bucket has.
-const PROPERTIES_MAX: usize = 32;
+/// Bounds the work for one request, which may name a property twice.
+const PROPERTIES_MAX: usize = 2 * PROPERTIES.len();
 
 /// How often a request checks whether its change of mode has ended.
 const POLL: Duration = Duration::from_millis(20);
@@ -33,14 +32,14 @@ impl Gateway {
         Ok(TreeAnswer::Buckets(BucketsReport {
             epoch: view.ring.epoch,
             replication: view.cluster.replication,
-            buckets: view.buckets.into_iter().collect(),
+            buckets: view.buckets.into(),
         }))
     }
 
-    /// Answers a read of [`EXTENSIONS_PATH`].
-    pub(super) async fn extensions(&self, session: &dyn Session) -> Result<TreeAnswer, TreeFailure> {
-        let data = self.view(session).await?.ring.extensions().encode();
-        Ok(TreeAnswer::Node(TreeNode { path: EXTENSIONS_PATH.into(), data, stat: NodeStat::default(), revision: 0 }))
+    /// Answers a read of [`POLICIES_PATH`].
+    pub(super) async fn policies(&self, session: &dyn Session) -> Result<TreeAnswer, TreeFailure> {
+        let data = self.view(session).await?.ring.buckets.policies.encode();
+        Ok(TreeAnswer::Node(TreeNode { path: POLICIES_PATH.into(), data, stat: NodeStat::default(), revision: 0 }))
     }
 
     pub(super) async fn set_bucket(
@@ -84,7 +83,7 @@ impl Gateway {
             }
             None => (self.view(session).await?, set),
         };
-        let bucket = Bucket::encode(&settings);
+        let bucket = BasicProperties::from(&settings);
         Ok(TreeAnswer::BucketSet { epoch: view.ring.epoch, replication: view.cluster.replication, bucket })
     }
 
@@ -167,7 +166,7 @@ impl Gateway {
     async fn await_mode(&self, session: &dyn Session, bucket: &str, shards: usize) -> Result<View, TreeFailure> {
         loop {
             let view = self.view(session).await?;
-            let specs = view.ring.groups().remove(bucket).unwrap_or_default();
+            let specs = view.ring.shards(bucket);
             let has_phase = |phase| specs.iter().any(|spec| spec.group.phase == phase);
             if has_phase(Phase::Creating) || has_phase(Phase::Closing) {
                 tokio::time::sleep(POLL).await;

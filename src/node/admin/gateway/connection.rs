@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_coordination::api::Session;
-use kv_coordination::registry::compat::EXTENSIONS_PATH;
 use kv_coordination::tree::{CreateMode, Path, Stat};
 use kv_wire::boxed;
+use kv_wire::bucket::POLICIES_PATH;
 use kv_wire::tree::{Seen, TreeAnswer, TreeFailure, TreeRequest};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -89,9 +89,9 @@ impl GatewayConnection {
         let session = self.gateway.session()?;
         let session = &**session;
         let answer = match request {
-            TreeRequest::Get { path: at, sync } if at == EXTENSIONS_PATH => {
+            TreeRequest::Get { path: at, sync } if at == POLICIES_PATH => {
                 self.sync_if(session, sync).await?;
-                return self.gateway.extensions(session).await;
+                return self.gateway.policies(session).await;
             }
             TreeRequest::Get { path: at, sync } => {
                 let at = path(&at)?;

@@ -243,7 +243,7 @@ async fn buckets_are_set_with_a_new_epoch() {
     assert!(matches!(refused(&connection, TreeRequest::Buckets).await, TreeFailure::Refused { .. }));
     found(&service).await;
     let TreeAnswer::Buckets(before) = done(&connection, TreeRequest::Buckets).await else { panic!() };
-    assert_eq!(before.buckets.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["default"]);
+    assert_eq!(before.buckets.keys().collect::<Vec<_>>(), ["default"]);
 
     let change = |properties: &[(&str, &str)]| TreeRequest::SetBucket {
         bucket: "carts".into(),
@@ -253,7 +253,7 @@ async fn buckets_are_set_with_a_new_epoch() {
     else {
         panic!()
     };
-    assert_eq!((bucket.r, bucket.w), (QuorumSize::One, QuorumSize::All));
+    assert_eq!((bucket.settings().r, bucket.settings().w), (QuorumSize::One, QuorumSize::All));
     assert_eq!(epoch, Epoch { counter: before.epoch.counter + 1, ..before.epoch });
     for wrong in [&[("r", "many")][..], &[("colour", "red")], &[("n", "9")], &[]] {
         let failure = refused(&connection, change(wrong)).await;

@@ -302,7 +302,7 @@ impl InspectorParts {
         RingReport {
             cluster: self.config.cluster.name.clone(),
             ring: view.ring.clone(),
-            buckets: kv_core::compat::encode_buckets(view.buckets.configured()),
+            buckets: view.buckets.configured().clone().into(),
         }
     }
 }

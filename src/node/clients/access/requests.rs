@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_coordination::registry::compat::{EXTENSIONS_PATH, Extensions};
+use kv_coordination::registry::Policies;
 use kv_coordination::registry::rebuild::DAMAGE_PREFIX;
 use kv_coordination::registry::{BackupPlaces, LastBackup};
 use kv_core::access::{Denied, Need, Right};
-use kv_core::compat::Bucket;
 use kv_core::id::{NodeId, Partition};
 use kv_core::listing::Cursor;
 use kv_core::request::{Failure, Operation, Request};
 use kv_wire::access::{AccessAnswer, AccessRequest, Login, UsersReport};
 use kv_wire::boxed;
+use kv_wire::bucket::{POLICIES_PATH, ReportedBuckets};
 use kv_wire::group::{GroupReport, ShardReport, ShardRoute};
 use kv_wire::list::{ListPage, ListRequest};
 use kv_wire::report::{Inspect, Inspection};
@@ -290,7 +290,7 @@ impl NodeHandle {
         // The audit text omits znode data, which may be secret.
         let (need, change) = match &request {
             TreeRequest::Buckets => (Need::Login, None),
-            TreeRequest::Get { path, .. } if path == EXTENSIONS_PATH => (Need::Login, None),
+            TreeRequest::Get { path, .. } if path == POLICIES_PATH => (Need::Login, None),
             TreeRequest::Get { path, .. } if path == LastBackup::PATH => (WATCH, None),
             // Backups update it with only the permission `admin`.
             TreeRequest::Get { path, .. } if path == BackupPlaces::PATH && !caller.could(ADMIN) => (WATCH, None),
@@ -310,10 +310,10 @@ impl NodeHandle {
         match (&mut answer, change) {
             (answer, Some(change)) => caller.changed(&change, answer),
             (Ok(TreeAnswer::Buckets(report)), _) => hide_others(caller, &mut report.buckets),
-            (Ok(TreeAnswer::Node(node)), _) if node.path == EXTENSIONS_PATH => {
-                let mut extensions = Extensions::decode(&node.data).unwrap_or_default();
-                extensions.retain(|name| caller.could(Need::Properties(name.as_bytes())));
-                node.data = extensions.encode();
+            (Ok(TreeAnswer::Node(node)), _) if node.path == POLICIES_PATH => {
+                let mut policies = Policies::decode(&node.data).unwrap_or_default();
+                policies.retain(|name| caller.could(Need::Properties(name.as_bytes())));
+                node.data = policies.encode();
             }
             // The permission may have been revoked while the watch was waiting.
             (Ok(TreeAnswer::Watched(_)), _) => caller.may(ADMIN)?,
@@ -354,6 +354,6 @@ impl NodeHandle {
 }
 
 /// Removes the buckets on which the caller has no permission.
-fn hide_others(caller: &Caller, buckets: &mut Vec<(String, Bucket)>) {
-    buckets.retain(|(name, _)| caller.could(Need::Properties(name.as_bytes())));
+fn hide_others(caller: &Caller, buckets: &mut ReportedBuckets) {
+    buckets.settings.retain(|name, _| caller.could(Need::Properties(name.as_bytes())));
 }

@@ -310,12 +310,12 @@ impl Bootstrap {
                     let stores = participants.iter().map(|(id, endpoint)| (endpoint.node(), id.store));
                     let stores: BTreeMap<NodeId, StoreId> = stores.chain([own]).collect();
                     let founding = founding(&config, cluster, &stores);
-                    let (buckets, mut draw) = (&config.buckets, || super::draw(&mut rng));
+                    let mut draw = || super::draw(&mut rng);
                     let founded = match &saved {
                         Some((ring, users)) => {
                             registry::refound(&*session, &founding, ring, users, env.wall_ms()).await
                         }
-                        None => registry::found_with(&*session, &founding, buckets, env.wall_ms(), &mut draw).await,
+                        None => registry::found(&*session, &founding, env.wall_ms(), &mut draw).await,
                     };
                     // If closing fails, the session expires.
                     let _ = session.close().await;

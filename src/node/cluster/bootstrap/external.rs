@@ -123,8 +123,8 @@ impl Bootstrap {
             let (own, store) = (self.config.node.id, self.start().store);
             let id = ClusterId(self.rng.random());
             let founding = founding(&self.config.cluster, id, &BTreeMap::from([(own, store)]));
-            let (buckets, now_ms) = (&self.config.cluster.buckets, self.env.wall_ms());
-            match registry::found_with(session, &founding, buckets, now_ms, &mut || draw(&mut self.rng)).await {
+            let now_ms = self.env.wall_ms();
+            match registry::found(session, &founding, now_ms, &mut || draw(&mut self.rng)).await {
                 // `OtherCluster`: another node created it first.
                 Ok(_) | Err(registry::Error::OtherCluster { .. }) => {}
                 Err(error) => return Err(error),

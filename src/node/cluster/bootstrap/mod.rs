@@ -290,7 +290,7 @@ fn founding(config: &ClusterConfig, id: ClusterId, stores: &BTreeMap<NodeId, Sto
         nodes: nodes.collect(),
         voters: config.voters(),
         auto_remove_after_ms: config.coordination.auto_remove_after_ms,
-        buckets: kv_core::compat::encode_buckets(&config.buckets),
+        buckets: config.buckets.clone(),
     }
 }
 

@@ -9,8 +9,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use kv_admin::Tree;
-use kv_admin::buckets::is_empty;
-use kv_admin::compat::read_extensions;
+use kv_admin::buckets::{self, is_empty};
 use kv_admin::tree::{BATCH, child};
 use kv_cli_runtime::{CliError, CliFuture, Interrupt, note};
 use kv_client::{Backup, Client};
@@ -60,15 +59,13 @@ pub struct Plan {
 
 impl CurrentBuckets {
     pub async fn read(tree: Tree<'_>, replication: u8) -> Result<CurrentBuckets, CliError> {
-        let mut settings = BucketMap::new();
+        let settings = buckets::read(tree.client).await?.1.configured().clone();
         let mut epochs = BTreeMap::new();
-        let extensions = read_extensions(tree).await?;
         for names in tree.children(BUCKETS).await?.0.chunks(BATCH) {
             let read = names.iter().map(|name| async move { tree.read::<BucketRecord>(&child(BUCKETS, name)).await });
             for (name, record) in names.iter().zip(try_join_all(read).await?) {
                 let Some(record) = record else { continue };
                 let name = percent_decode_str(name).decode_utf8_lossy();
-                settings.insert(name.to_string(), extensions.join(&name, &record.value.properties));
                 epochs.insert(name.into(), record.value.epoch);
             }
         }

@@ -146,7 +146,7 @@ async fn find_existing(
     interrupt: &mut Interrupt,
 ) -> Result<ExistingKeys, CliError> {
     let mut buckets = vec![];
-    for (name, _) in client.ring().buckets.iter().filter(|(_, bucket)| bucket.is_transactional()) {
+    for (name, _) in client.ring().buckets.iter().filter(|(_, bucket)| bucket.transactions) {
         // A bucket that is down must not delay the others. If it gets keys, the merge counts those that it had.
         match interrupt.cancels(is_empty(client, name.as_bytes())).await {
             Ok(false) => buckets.push(name.clone().into()),

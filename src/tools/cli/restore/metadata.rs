@@ -9,7 +9,6 @@ use kv_backup::stored::StoredBackup;
 use kv_cli_runtime::{CliError, Exit, Interrupt, note};
 use kv_client::Client;
 use kv_core::bucket::BucketMap;
-use kv_core::compat::decode_buckets;
 use kv_core::id::ClusterId;
 use kv_import::rewind::Selection;
 use kv_wire::index::IndexDefinition;
@@ -50,7 +49,7 @@ impl<'a> MetadataPlan<'a> {
                 if error.exit() == Exit::QuorumNotMet && (options.data_only || has_source_store(client, manifest)) =>
             {
                 note(format_args!("note: restoring only keys: {error}"));
-                return Ok(MetadataPlan::Nothing(decode_buckets(&client.ring().buckets)));
+                return Ok(MetadataPlan::Nothing(client.ring().buckets.settings.clone()));
             }
             Err(error) => return Err(error),
         };

@@ -7,8 +7,9 @@ use std::sync::Mutex;
 use interrupted::FlakyService;
 use kv_coordination::api::Session;
 use kv_coordination::local::Local;
-use kv_coordination::registry::{self, Alarm, AlarmKind, BucketChanges, Founding, Live};
+use kv_coordination::registry::{self, Alarm, AlarmKind, Founding, Live};
 use kv_coordination::tree::SessionId;
+use kv_core::bucket::PropertyChanges;
 use kv_core::id::{ClusterId, Epoch, NodeId, Start, StoreId};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
@@ -177,9 +178,9 @@ impl Fixture {
     }
 
     async fn set_bucket(&self) {
-        let mut changes = BucketChanges::default();
+        let mut changes = PropertyChanges::default();
         changes.add("sloppy", "false").unwrap();
-        registry::set_bucket(&*self.operator, "b", &changes).await.unwrap();
+        registry::update_bucket(&*self.operator, "b", &changes).await.unwrap();
     }
 }
 
@@ -208,7 +209,7 @@ async fn changes_arrive_and_are_acknowledged() {
         fixture.until_leased().await;
         fixture.set_bucket().await;
         fixture.until("the new ring is published", |fixture| fixture.ring.load().ring.epoch == epoch(2)).await;
-        assert!(!fixture.ring.load().buckets.get(b"b").sloppy);
+        assert!(!fixture.ring.load().buckets.settings(b"b").sloppy);
         let saved = |fixture: &Fixture| *fixture.notes.saved.lock().unwrap() == [epoch(1), epoch(2)];
         fixture.until("it is kept", saved).await;
         while fixture.live().await.unwrap().epoch != Some(epoch(2)) {
@@ -389,10 +390,10 @@ async fn an_older_ring_from_the_service_is_rejected() {
         assert_eq!(fixture.ring.load().ring.epoch, epoch(9));
         assert!(fixture.notes.saved.lock().unwrap().is_empty());
         for _ in 1..9 {
-            let mut changes = BucketChanges::default();
-            let sloppy = registry::buckets(&*fixture.operator).await.unwrap()["default"].sloppy;
+            let mut changes = PropertyChanges::default();
+            let sloppy = registry::read(&*fixture.operator).await.unwrap().buckets["default"].sloppy;
             changes.add("sloppy", if sloppy { "false" } else { "true" }).unwrap();
-            registry::set_bucket(&*fixture.operator, "default", &changes).await.unwrap();
+            registry::update_bucket(&*fixture.operator, "default", &changes).await.unwrap();
         }
         fixture.until_leased().await;
     };
