@@ -6,8 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_core::collection::{AnyContents, Contents};
 use kv_core::id::NodeId;
-use kv_core::key::Key;
-use kv_core::request::{Answer, Condition, Edited, Failure, Operation, Request, Value};
+use kv_core::request::{Answer, Edited, Failure, Request, Value};
 use kv_wire as wire;
 use kv_wire::collection::ReadMode;
 
@@ -120,7 +119,7 @@ impl<'c> IntoFuture for PutCollection<'c> {
 }
 
 impl Client {
-    async fn write_whole(&self, request: Request, timeout: Option<Duration>) -> Result<bool, ClientError> {
+    pub(crate) async fn write_whole(&self, request: Request, timeout: Option<Duration>) -> Result<bool, ClientError> {
         let usual = self.topology.settings().timeout;
         let timeout = timeout.unwrap_or(usual.saturating_mul(1 + (request.weight() / BYTES_PER_TIMEOUT) as u32));
         let (answer, address) = dispatch::perform(&self.topology, request, Some(timeout)).await?;
@@ -131,32 +130,6 @@ impl Client {
             Some(written) => Ok(written?),
             None => Err(ClientError::OutcomeUnknown { address, reason: "the response was malformed".into() }),
         }
-    }
-
-    /// Performs an edit, such as one from [`wire::collection`], under a condition. Returns whether it has written.
-    pub async fn write_if(&self, mut operation: Operation, condition: Condition) -> Result<bool, ClientError> {
-        let Operation::Edit { edit, .. } = &mut operation else {
-            return Err(Failure::Invalid("only an edit can have a condition".into()).into());
-        };
-        edit.condition = condition;
-        self.write_whole(Request { operation, options: Default::default() }, None).await
-    }
-
-    /// See [`wire::collection::write_string`].
-    pub async fn write_string(
-        &self,
-        key: Key,
-        value: Option<Bytes>,
-        expires_ms: Option<u64>,
-    ) -> Result<(), ClientError> {
-        let operation = wire::collection::write_string(key, value, expires_ms);
-        self.write_whole(Request { operation, options: Default::default() }, None).await.map(drop)
-    }
-
-    /// See [`wire::collection::create_string`]. Returns whether the key was absent.
-    pub async fn create_string(&self, key: Key, value: Bytes, expires_ms: u64) -> Result<bool, ClientError> {
-        let operation = wire::collection::create_string(key, value, expires_ms);
-        self.write_whole(Request { operation, options: Default::default() }, None).await
     }
 
     /// Atomically replaces a key's values, of any type, with a collection. It needs the permissions to read and write

@@ -2,6 +2,7 @@
 
 #![warn(missing_docs)]
 
+mod admin;
 mod answer;
 mod backup;
 mod batch;
@@ -25,6 +26,7 @@ mod typed;
 
 use std::sync::Arc;
 
+pub use admin::Admin;
 pub use answer::{Read, Written};
 pub use backup::{Backup, Copied};
 pub use backup::{IncompleteBucket, ReplicaFault};
@@ -39,8 +41,6 @@ pub use kv_core::collection::stream::{StreamEntry, StreamHeader, StreamId};
 pub use kv_core::collection::{AnyContents, ConsumerContents, Contents, GroupContents, StreamContents};
 use kv_core::id::NodeId;
 pub use kv_core::request::{Failure, Value};
-use kv_wire::capabilities::Capabilities;
-use kv_wire::client::{ClientRequest, ClientResponse};
 use kv_wire::report::{Inspect, Inspection, RingReport};
 use link::{Link, LinkRequest, LinkResponse};
 pub use list::{Entry, Items, Listing, Page};
@@ -93,27 +93,6 @@ impl Client {
             (LinkResponse::Report(result), _) => Ok(*result?),
             (_, link) => Err(unexpected_response(&link)),
         }
-    }
-
-    /// Sends a request to `node`, or an idempotent one to any reachable node.
-    pub async fn request(&self, node: Option<NodeId>, request: ClientRequest) -> Result<ClientResponse, ClientError> {
-        let (response, link) = dispatch::ask(&self.topology, node, LinkRequest::Extension(Arc::new(request))).await?;
-        match response {
-            LinkResponse::Extension(result) => Ok(*result?),
-            _ => Err(unexpected_response(&link)),
-        }
-    }
-
-    /// The commands and limits of any reachable node.
-    pub async fn capabilities(&self) -> Result<Capabilities, ClientError> {
-        let request = LinkRequest::Extension(Arc::new(ClientRequest::Capabilities));
-        let (response, link) = dispatch::ask(&self.topology, None, request).await?;
-        if let LinkResponse::Extension(result) = response
-            && let ClientResponse::Capabilities(capabilities) = *result?
-        {
-            return Ok(capabilities);
-        }
-        Err(unexpected_response(&link))
     }
 }
 

@@ -87,18 +87,7 @@ impl Client {
         self.start_backup(nodes, &[], false, None).await
     }
 
-    /// Like [`Client::backup`], but saves what is left while a loss awaits acceptance, or if a shard cannot be
-    /// repaired. The caller must check [`Backup::is_complete`]. The `failed` nodes count as unreachable.
-    pub async fn backup_despite_loss(&self, nodes: &[NodeId], failed: &[NodeId]) -> Result<Backup, ClientError> {
-        self.start_backup(nodes, failed, true, None).await
-    }
-
-    /// Like [`Client::backup_despite_loss`], but leaves out the transactional buckets other than these.
-    pub async fn backup_of(&self, buckets: Option<&BTreeSet<Bytes>>) -> Result<Backup, ClientError> {
-        self.start_backup(&[], &[], true, buckets).await
-    }
-
-    async fn start_backup(
+    pub(crate) async fn start_backup(
         &self,
         nodes: &[NodeId],
         failed: &[NodeId],
@@ -178,7 +167,7 @@ impl Client {
         if failure.is_none() && backup.strays {
             failure = backup.compare_roots().await.err();
         }
-        let mut routes = if transactional.is_empty() { ShardRoutes::new() } else { self.shard_routes().await };
+        let mut routes = if transactional.is_empty() { ShardRoutes::new() } else { self.admin().shard_routes().await };
         for (name, _) in transactional {
             if failure.is_none() && buckets.is_none_or(|buckets| buckets.contains(name.as_bytes())) {
                 let shards = routes.remove(name).unwrap_or_else(|| vec![only_shard(ring, name)]);
@@ -211,18 +200,10 @@ impl Client {
         }
     }
 
-    /// Empty if the node does not answer, or runs a release without shards.
-    pub async fn shard_routes(&self) -> ShardRoutes {
-        match self.request(None, ClientRequest::ShardRoutes).await {
-            Ok(ClientResponse::ShardRoutes(routes)) => routes,
-            _ => ShardRoutes::new(),
-        }
-    }
-
     /// The data that waits for an operator to accept its loss. Waiting makes no backup complete then, so a backup saves
     /// what is left. Empty if the node does not tell.
     async fn losses(&self) -> Losses {
-        match self.request(None, ClientRequest::Losses).await {
+        match self.admin().request(None, ClientRequest::Losses).await {
             Ok(ClientResponse::Losses(losses)) => losses,
             _ => Losses::default(),
         }
@@ -253,7 +234,7 @@ impl Client {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let error = match self.request(Some(node), ClientRequest::Backup(request.clone())).await {
+            let error = match self.admin().request(Some(node), ClientRequest::Backup(request.clone())).await {
                 Ok(ClientResponse::Backup(BackupAnswer::Refused(reason))) => {
                     Failure::Unavailable { node, reason }.into()
                 }

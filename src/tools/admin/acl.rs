@@ -11,7 +11,7 @@ use kv_wire::report::{Inspect, Inspection, NO_PASSWORD_GAUGE};
 
 /// Checks that every member can store selectors, if [`Users::needs_selectors_field`] says so.
 pub async fn check_support(client: &Client, needs_selectors: bool) -> Result<(), CliError> {
-    if needs_selectors && !client.capabilities().await?.commands.iter().any(|name| name == ACL_SELECTORS) {
+    if needs_selectors && !client.admin().capabilities().await?.commands.iter().any(|name| name == ACL_SELECTORS) {
         return Err(CliError::Usage(SELECTORS_NEED_UPGRADE.into()));
     }
     Ok(())

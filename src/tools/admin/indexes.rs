@@ -8,14 +8,14 @@ use kv_wire::index::{IndexChange, IndexDefinition};
 
 /// Empty for an ordinary bucket.
 pub async fn read(client: &Client, bucket: &str) -> Result<Vec<IndexDefinition>, CliError> {
-    match client.request(None, ClientRequest::Indexes(bucket.to_owned().into())).await? {
+    match client.admin().request(None, ClientRequest::Indexes(bucket.to_owned().into())).await? {
         ClientResponse::Indexes(definitions) => Ok(definitions),
         _ => Err(CliError::unexpected_response()),
     }
 }
 
 pub async fn change(client: &Client, bucket: &str, change: IndexChange) -> Result<(), CliError> {
-    client.request(None, ClientRequest::ChangeIndex(bucket.to_owned().into(), change.into())).await?;
+    client.admin().request(None, ClientRequest::ChangeIndex(bucket.to_owned().into(), change.into())).await?;
     Ok(())
 }
 

@@ -52,7 +52,7 @@ impl Source {
 
     async fn ask(&self, node: NodeId, command: HistoryCommand) -> Result<HistoryResponse, CliError> {
         let request = ClientRequest::History(HistoryRequest { cluster: self.cluster, command }.into());
-        let ClientResponse::History(response) = self.client.request(Some(node), request).await? else {
+        let ClientResponse::History(response) = self.client.admin().request(Some(node), request).await? else {
             return Err(CliError::unexpected_response());
         };
         match *response {
@@ -90,7 +90,7 @@ impl Source {
     }
 
     pub async fn update_routes(&self) -> Result<(), CliError> {
-        match self.client.request(None, ClientRequest::ShardRoutes).await? {
+        match self.client.admin().request(None, ClientRequest::ShardRoutes).await? {
             ClientResponse::ShardRoutes(routes) => self.routes.replace(routes),
             _ => return Err(CliError::unexpected_response()),
         };
@@ -146,7 +146,7 @@ impl Source {
         let mut first_error = None;
         for node in self.nodes_of(shard) {
             let take = BackupCommand::TakeShard { bucket: shard.bucket.clone().into(), slots: shard.slots };
-            let error = match self.client.request(Some(node), ClientRequest::Backup(take)).await {
+            let error = match self.client.admin().request(Some(node), ClientRequest::Backup(take)).await {
                 Ok(ClientResponse::Backup(BackupAnswer::Taken(taken))) => {
                     return Ok(Base {
                         source: self,
@@ -199,6 +199,6 @@ impl Base<'_> {
 
     /// After a failure, the snapshot expires, which the next read reports.
     async fn send(&self, command: BackupCommand) {
-        _ = self.source.client.request(Some(self.node), ClientRequest::Backup(command)).await;
+        _ = self.source.client.admin().request(Some(self.node), ClientRequest::Backup(command)).await;
     }
 }

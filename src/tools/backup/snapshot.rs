@@ -55,7 +55,7 @@ impl Snapshot {
     /// Needs the admin permission.
     pub fn take(client: &Client) -> CliFuture<'_, Snapshot> {
         Box::pin(async move {
-            let backup = client.backup_despite_loss(&[], &[]).await?;
+            let backup = client.admin().backup_despite_loss(&[], &[]).await?;
             let partitions = backup.partitions();
             Ok(Snapshot::new(Source::Cluster(backup.into()), partitions))
         })

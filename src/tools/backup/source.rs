@@ -39,7 +39,8 @@ impl Source {
         let (buckets, mut metadata, losses) = interrupt.cancels(read_metadata(client)).await?;
         let mut unread_indexes = interrupt.cancels(read_indexes(client, &buckets, metadata.as_mut())).await?;
         // Cancelling this would abandon the snapshots that have been taken.
-        let snapshots = client.backup_despite_loss(&Vec::from_iter(nodes.iter().copied().map(NodeId)), failed).await?;
+        let snapshots =
+            client.admin().backup_despite_loss(&Vec::from_iter(nodes.iter().copied().map(NodeId)), failed).await?;
         for (node, reason) in snapshots.missing() {
             note(format_args!("note: node {node} is skipped: {reason}"));
         }

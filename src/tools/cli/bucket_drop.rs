@@ -150,7 +150,7 @@ impl DropBucket {
 }
 
 async fn request(client: &Client, bucket: &str, only_checks: bool) -> Result<(), CliError> {
-    match client.request(None, ClientRequest::DropBucket { bucket: bucket.into(), only_checks }).await {
+    match client.admin().request(None, ClientRequest::DropBucket { bucket: bucket.into(), only_checks }).await {
         Ok(_) => Ok(()),
         // The reason says what to do, and the general advice on an invalid request would mislead.
         Err(ClientError::Failure(failure @ Failure::Invalid(_))) => Err(CliError::Usage(failure.to_string())),

@@ -14,7 +14,7 @@ use crate::table::{Table, bytes};
 
 /// The shards of all transactional buckets.
 pub async fn shard_reports(client: &Client) -> Result<Vec<ShardReport>, CliError> {
-    match client.request(None, ClientRequest::Shards).await? {
+    match client.admin().request(None, ClientRequest::Shards).await? {
         ClientResponse::Shards(shards) => Ok(shards),
         _ => Err(CliError::unexpected_response()),
     }

@@ -11,7 +11,9 @@ use kv_wire::report::StatusReport;
 /// What any of these nodes knows. One that does not answer contributes nothing.
 pub async fn ask(client: &Client, nodes: impl IntoIterator<Item = NodeId>) -> ImpairedNodes {
     let mut impaired = ImpairedNodes::new();
-    for response in join_all(nodes.into_iter().map(|node| client.request(Some(node), ClientRequest::Impaired))).await {
+    for response in
+        join_all(nodes.into_iter().map(|node| client.admin().request(Some(node), ClientRequest::Impaired))).await
+    {
         if let Ok(ClientResponse::Impaired(nodes)) = response {
             impaired.extend(nodes);
         }
@@ -30,7 +32,7 @@ pub async fn broken_links(client: &Client, statuses: &[&StatusReport]) -> Broken
             links.add(status.node, peer.node, LinkFault::Outgoing);
         }
     }
-    let requests = statuses.iter().map(|status| client.request(Some(status.node), ClientRequest::BrokenLinks));
+    let requests = statuses.iter().map(|status| client.admin().request(Some(status.node), ClientRequest::BrokenLinks));
     for response in join_all(requests).await {
         if let Ok(ClientResponse::BrokenLinks(reported)) = response {
             links.merge(reported);

@@ -11,7 +11,7 @@ use crate::table::{Table, bytes};
 
 /// `None` if the node does not answer or runs an older release.
 pub async fn reports(client: &Client, node: Option<NodeId>) -> Option<Vec<IndexReport>> {
-    match client.request(node, ClientRequest::IndexReports).await {
+    match client.admin().request(node, ClientRequest::IndexReports).await {
         Ok(ClientResponse::IndexReports(reports)) => Some(reports),
         _ => None,
     }

@@ -55,8 +55,12 @@ impl Locate {
         let mut shards = vec![];
         let is_held = match &transactional {
             Some(bucket) => {
-                shards =
-                    client.shard_routes().await.remove(self.bucket.as_text().unwrap_or_default()).unwrap_or_default();
+                shards = client
+                    .admin()
+                    .shard_routes()
+                    .await
+                    .remove(self.bucket.as_text().unwrap_or_default())
+                    .unwrap_or_default();
                 relocate(&mut report, &client.ring().ring, &key, bucket, &shards);
                 let read = || client.get(&self.key).bucket(&self.bucket);
                 let read = match read().without_elements().await {

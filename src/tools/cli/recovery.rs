@@ -8,7 +8,7 @@ use kv_wire::client::{ClientRequest, ClientResponse};
 
 /// `None` if the node does not answer. `links` may have some that the node does not know.
 pub async fn steps(client: &Client, node: Option<NodeId>, links: &BrokenLinks) -> Option<Vec<PendingStep>> {
-    let Ok(ClientResponse::Problems(mut steps)) = client.request(node, ClientRequest::Problems).await else {
+    let Ok(ClientResponse::Problems(mut steps)) = client.admin().request(node, ClientRequest::Problems).await else {
         return None;
     };
     links.correct(&mut steps);
@@ -17,7 +17,7 @@ pub async fn steps(client: &Client, node: Option<NodeId>, links: &BrokenLinks) -
 
 /// Sends `Losses` or `AcceptLoss`.
 pub async fn losses(client: &Client, request: ClientRequest) -> Result<Losses, CliError> {
-    match client.request(None, request).await? {
+    match client.admin().request(None, request).await? {
         ClientResponse::Losses(losses) => Ok(losses),
         _ => Err(CliError::unexpected_response()),
     }

@@ -31,14 +31,15 @@ pub struct Growth<'a> {
 }
 
 pub async fn reports(client: &Client) -> Result<Vec<ReshardReport>, CliError> {
-    match client.request(None, ClientRequest::Reshardings).await? {
+    match client.admin().request(None, ClientRequest::Reshardings).await? {
         ClientResponse::Reshardings(reports) => Ok(reports),
         _ => Err(CliError::unexpected_response()),
     }
 }
 
 pub async fn send(client: &Client, bucket: &str, command: ReshardCommand) -> Result<ReshardPlan, CliError> {
-    match client.request(None, ClientRequest::Reshard(ReshardRequest { bucket: bucket.into(), command })).await {
+    match client.admin().request(None, ClientRequest::Reshard(ReshardRequest { bucket: bucket.into(), command })).await
+    {
         Ok(ClientResponse::ReshardPlan(plan)) => Ok(*plan),
         Ok(_) => Err(CliError::unexpected_response()),
         // The reason has its own advice.
@@ -79,7 +80,7 @@ impl<'a> Growth<'a> {
     }
 
     async fn has_indexes(&self) -> Result<bool, CliError> {
-        let response = self.client.request(None, ClientRequest::Indexes(self.bucket.to_owned().into())).await?;
+        let response = self.client.admin().request(None, ClientRequest::Indexes(self.bucket.to_owned().into())).await?;
         Ok(matches!(response, ClientResponse::Indexes(definitions) if !definitions.is_empty()))
     }
 

@@ -104,7 +104,7 @@ impl Shards {
         } else {
             (ReshardCommand::Discard, "Delete them, with the writes that only they have?", "discarded")
         };
-        let ClientResponse::Problems(problems) = client.request(None, ClientRequest::Problems).await? else {
+        let ClientResponse::Problems(problems) = client.admin().request(None, ClientRequest::Problems).await? else {
             return Err(CliError::unexpected_response());
         };
         let step = Step::AdoptShards { bucket: bucket.into() };
@@ -161,10 +161,10 @@ fn table(shards: &[ShardReport]) -> Table {
 
 /// The shards that the staged actions would move.
 pub async fn planned_moves(client: &Client) -> Result<Vec<ShardMove>, CliError> {
-    if client.shard_routes().await.values().all(|shards| shards.len() == 1) {
+    if client.admin().shard_routes().await.values().all(|shards| shards.len() == 1) {
         return Ok(vec![]);
     }
-    match client.request(None, ClientRequest::ShardPlan).await? {
+    match client.admin().request(None, ClientRequest::ShardPlan).await? {
         ClientResponse::ShardMoves(moves) => Ok(moves),
         _ => Err(CliError::unexpected_response()),
     }

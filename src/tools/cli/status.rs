@@ -208,7 +208,7 @@ pub async fn archives(client: &Client) -> Vec<ArchiveReport> {
 
 /// By a node's clock, which also dates the archives. This machine's is the fallback for a node of an older release.
 pub async fn cluster_now_ms(client: &Client) -> u64 {
-    match client.request(None, ClientRequest::Clock).await {
+    match client.admin().request(None, ClientRequest::Clock).await {
         Ok(ClientResponse::Clock(now_ms)) => now_ms,
         _ => now_ms(),
     }

@@ -79,7 +79,7 @@ impl Top {
 
 /// Any node gathers the reports of all.
 async fn fetch(client: &Client) -> Result<WorkloadReports, CliError> {
-    match client.request(None, ClientRequest::Workload).await? {
+    match client.admin().request(None, ClientRequest::Workload).await? {
         ClientResponse::Workload(reports) => Ok(reports),
         _ => Err(CliError::unexpected_response()),
     }

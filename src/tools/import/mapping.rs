@@ -70,7 +70,7 @@ impl Mapping {
 
 /// `None` if the user lacks the watch permission.
 pub async fn capabilities(client: &Client) -> Result<Option<Capabilities>, ClientError> {
-    match client.capabilities().await {
+    match client.admin().capabilities().await {
         Err(error) if error.is_denied() => Ok(None),
         result => result.map(Some),
     }

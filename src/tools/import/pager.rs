@@ -71,7 +71,7 @@ impl<J> Pager<J> {
         let page = ImportPage { bucket: self.bucket.clone(), replaces, keys: std::mem::take(&mut self.keys) };
         let jobs = std::mem::take(&mut self.jobs);
         self.bytes = 0;
-        async move { SentPage { jobs, response: client.request(None, ClientRequest::Import(page)).await } }
+        async move { SentPage { jobs, response: client.admin().request(None, ClientRequest::Import(page)).await } }
     }
 
     /// Yields each job, with whether its key is known to be written.

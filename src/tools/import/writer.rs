@@ -79,7 +79,7 @@ pub async fn write_if(client: &Client, entry: &Entry, condition: Condition) -> R
         Operation::Edit { key: key.clone(), edit }
     };
     let Some((Value { data, expires_ms }, newer)) = values.split_last() else {
-        return client.write_if(edit(Change::Delete), condition).await;
+        return client.admin().write_if(edit(Change::Delete), condition).await;
     };
     let operation = match (data, *expires_ms) {
         (Data::String { bytes, metadata: None }, Some(at_ms)) => {
@@ -94,7 +94,7 @@ pub async fn write_if(client: &Client, entry: &Entry, condition: Condition) -> R
             return Ok(Box::pin(write.run(data)).await? != Outcome::Skipped);
         }
     };
-    if !client.write_if(operation, condition).await? {
+    if !client.admin().write_if(operation, condition).await? {
         return Ok(false);
     }
     Box::pin(put_siblings(client, key, newer, &None, BlindWrite::Sibling)).await.map(|_| true)
@@ -121,7 +121,9 @@ async fn replace(client: &Client, entry: &Entry, options: &mut WriteOptions) -> 
     let Entry { key, values, .. } = entry;
     let skip_existing = options.skip_existing;
     let (data, expires_ms) = match &values[..] {
-        [] => return Box::pin(client.write_string(key.clone(), None, None)).await.map(|()| Outcome::Written(0)),
+        [] => {
+            return Box::pin(client.admin().write_string(key.clone(), None, None)).await.map(|()| Outcome::Written(0));
+        }
         [Value { data, expires_ms }] => (data, *expires_ms),
         _ => return Box::pin(replace_siblings(client, entry, &mut options.skip_existing)).await,
     };
@@ -131,7 +133,7 @@ async fn replace(client: &Client, entry: &Entry, options: &mut WriteOptions) -> 
             if expires_ms.is_none() && (options.is_new || is_transactional()) {
                 client.put(&key.name, bytes.clone()).bucket(&key.bucket).blind(BlindWrite::Supersede).await?;
             } else {
-                Box::pin(client.write_string(key.clone(), Some(bytes.clone()), expires_ms)).await?;
+                Box::pin(client.admin().write_string(key.clone(), Some(bytes.clone()), expires_ms)).await?;
             }
             Ok(Outcome::Written(1))
         }
@@ -141,7 +143,7 @@ async fn replace(client: &Client, entry: &Entry, options: &mut WriteOptions) -> 
                 None => put.await?,
                 Some((_, 0)) => return Ok(Outcome::Expired),
                 Some((at_ms, _)) if options.uses_commands && metadata.is_none() => {
-                    Box::pin(client.create_string(key.clone(), bytes.clone(), at_ms)).await?
+                    Box::pin(client.admin().create_string(key.clone(), bytes.clone(), at_ms)).await?
                 }
                 Some((_, left_ms)) => put.ttl(Duration::from_millis(left_ms)).await?,
             };
@@ -188,7 +190,7 @@ impl CollectionWrite<'_> {
             Condition::Absent => put.if_absent().await?,
             condition => {
                 let operation = write_encoded(self.key.clone(), contents.encode(), self.expires_ms, true);
-                self.client.write_if(operation, condition.clone()).await?
+                self.client.admin().write_if(operation, condition.clone()).await?
             }
         };
         Ok(if was_written { Outcome::Written(1) } else { Outcome::Skipped })

@@ -25,7 +25,7 @@ async fn rules_cannot_be_avoided_on_another_port() {
         assert_eq!(locked.http("app", method, path).await.status, status, "{method} {path}");
     }
     let client = locked.client("app").await;
-    client.capabilities().await.unwrap();
+    client.admin().capabilities().await.unwrap();
 
     for (rules, status) in [("-flushall", 404), ("-get", 403), ("(+@read ~a[0-9] db=1)", 403), ("(+@read ~a1)", 404)] {
         admin.expect(&format!("ACL SETUSER app {rules}"), "OK").await;
@@ -37,5 +37,5 @@ async fn rules_cannot_be_avoided_on_another_port() {
         assert_eq!(locked.http("app", "GET", "/buckets/default/keys/a1").await.status, status, "{rules}");
         assert!(locked.native("app").await.is_err(), "{rules}");
     }
-    client.capabilities().await.unwrap_err();
+    client.admin().capabilities().await.unwrap_err();
 }

@@ -124,7 +124,7 @@ async fn keep_log(client: &Client, machine: &Machine) -> Result<(), String> {
     let cluster = machine.run_job(|node| Box::pin(async move { node.cluster })).await?;
     let command = HistoryCommand::KeepLog { bytes: 1 << 30 };
     let request = ClientRequest::History(HistoryRequest { cluster, command }.into());
-    client.request(Some(machine.config.node.id), request).await.map(drop).map_err(|error| error.to_string())
+    client.admin().request(Some(machine.config.node.id), request).await.map(drop).map_err(|error| error.to_string())
 }
 
 async fn add_replicas(client: &Client) -> Result<(), ClientError> {
@@ -198,7 +198,7 @@ async fn import(client: &Client, keys: &State) -> Result<(), String> {
 
 async fn send_page(client: &Client, bucket: &'static str, keys: &State) -> Result<Vec<usize>, String> {
     let page = ImportPage { bucket: bucket.into(), replaces: true, keys: encode(keys) };
-    match client.request(None, ClientRequest::Import(page)).await {
+    match client.admin().request(None, ClientRequest::Import(page)).await {
         Ok(ClientResponse::Restored(written)) => Ok(written.0),
         other => Err(format!("{other:?}")),
     }

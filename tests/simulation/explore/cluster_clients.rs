@@ -113,7 +113,7 @@ pub async fn finish(client: &Client, nodes: &[NodeId]) -> Result<(), String> {
 }
 
 async fn check_redirections(client: &Client, nodes: &[NodeId]) -> Result<(), String> {
-    let routes = client.shard_routes().await.remove(DEFAULT_BUCKET).unwrap_or_default();
+    let routes = client.admin().shard_routes().await.remove(DEFAULT_BUCKET).unwrap_or_default();
     for (name, node) in names().zip(nodes.iter().cycle()) {
         let leader = ShardRoute::of_key(&routes, name.as_bytes()).map(|route| route.nodes[0]);
         let served = follow(*node, &format!("DEL {name}")).await?.map(|(served, _)| served);

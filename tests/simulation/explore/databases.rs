@@ -103,7 +103,7 @@ async fn drop_and_read(client: &Client, nodes: u32, database: u32, end: Instant)
         return Ok(());
     }
     let request = ClientRequest::DropBucket { bucket: format!("db{database}"), only_checks: false };
-    while client.request(None, request.clone()).await.is_err() {
+    while client.admin().request(None, request.clone()).await.is_err() {
         if Instant::now() > end {
             return Ok(());
         }

@@ -99,13 +99,13 @@ impl Resharder {
                 _ => continue,
             };
             let request = ClientRequest::Reshard(ReshardRequest { bucket: bucket.clone(), command });
-            let result = timeout(REQUEST_TIMEOUT, client.request(None, request)).await;
+            let result = timeout(REQUEST_TIMEOUT, client.admin().request(None, request)).await;
             log::info!("resharder: {command:?} of {bucket}: {result:?}");
         }
     }
 
     async fn observe(&self, client: &Client) -> Option<Vec<ReshardReport>> {
-        let response = timeout(REQUEST_TIMEOUT, client.request(None, ClientRequest::Reshardings)).await;
+        let response = timeout(REQUEST_TIMEOUT, client.admin().request(None, ClientRequest::Reshardings)).await;
         let Ok(Ok(ClientResponse::Reshardings(reports))) = response else { return None };
         for report in &reports {
             if self.seen.borrow_mut().insert((report.began, report.phase)) {
@@ -138,7 +138,7 @@ fn is_running(report: &ReshardReport) -> bool {
 }
 
 async fn count_shards(client: &Client, bucket: &str) -> Option<usize> {
-    match timeout(REQUEST_TIMEOUT, client.request(None, ClientRequest::ShardRoutes)).await {
+    match timeout(REQUEST_TIMEOUT, client.admin().request(None, ClientRequest::ShardRoutes)).await {
         Ok(Ok(ClientResponse::ShardRoutes(routes))) => routes.get(bucket).map(Vec::len),
         _ => None,
     }

@@ -170,7 +170,7 @@ impl CurrentBuckets {
         if plan.changes == self.plan_for(backup, policy, &|_| Contents::Siblings).changes {
             return Ok(plan);
         }
-        let mut snapshot = client.backup_despite_loss(&[], &[]).await?;
+        let mut snapshot = client.admin().backup_despite_loss(&[], &[]).await?;
         let contents = self.contents(&mut snapshot, backup, interrupt).await;
         snapshot.release().await;
         let contents = contents?;

@@ -35,7 +35,9 @@ impl BulkRestore {
             let node = primary.node;
             let request = ClientRequest::Restore(RestorePage { held_ms, objects });
             pages.spawn(async move {
-                let Ok(ClientResponse::Restored(Restored(restored))) = client.request(Some(node), request).await else {
+                let Ok(ClientResponse::Restored(Restored(restored))) =
+                    client.admin().request(Some(node), request).await
+                else {
                     return None;
                 };
                 Some(Vec::from_iter(restored.into_iter().filter_map(|at| positions.get(at).copied())))

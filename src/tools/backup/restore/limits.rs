@@ -14,7 +14,7 @@ use crate::stored::StoredBackup;
 const REFUSED_KEYS_MAX: u64 = 100;
 
 pub async fn read_limits(client: &Client, is_transactional: bool) -> Result<Limits, CliError> {
-    let node = client.capabilities().await?;
+    let node = client.admin().capabilities().await?;
     Ok(if is_transactional { node.transactional } else { node.ordinary })
 }
 

@@ -36,7 +36,7 @@ pub async fn check(
     arguments: &str,
     output: &mut Output,
 ) -> Result<Exit, CliError> {
-    let node = client.capabilities().await?;
+    let node = client.admin().capabilities().await?;
     let mut report = Report::default();
     check_servers(&mut report, &overview.servers, &node);
     report.problems.extend(overview.libraries.errors.iter().map(|(message, _)| message.clone()));

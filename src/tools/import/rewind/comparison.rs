@@ -89,7 +89,7 @@ impl Comparison {
     /// Takes snapshots of the cluster. The caller must [`close`](Comparison::close) the result.
     pub async fn start(client: &Client, backup: &StoredBackup, selection: &Selection) -> Result<Comparison, CliError> {
         let stored = Source::Backup { reader: backup.objects().await?, is_damaged: false };
-        let snapshots = client.backup_of(selection.buckets.as_ref()).await?;
+        let snapshots = client.admin().backup_of(selection.buckets.as_ref()).await?;
         let read_ms = snapshots.snapshots().iter().map(|snapshot| snapshot.taken_ms).min();
         let read_ms = read_ms.ok_or_else(CliError::unexpected_response)?;
         let live_partitions = snapshots.partitions();

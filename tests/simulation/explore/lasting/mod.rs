@@ -137,7 +137,7 @@ async fn create_buckets(client: &Client, rng: &mut StdRng) -> Result<ShardRoutes
     }
     // A new shard needs time to add its voters.
     sleep(Duration::from_secs(2)).await;
-    Ok(client.shard_routes().await)
+    Ok(client.admin().shard_routes().await)
 }
 
 fn bucket(database: u32) -> String {
@@ -178,7 +178,7 @@ impl Phase<'_> {
             return;
         }
         for &node in &self.majority {
-            let response = self.client.request(Some(node), ClientRequest::BrokenLinks).await;
+            let response = self.client.admin().request(Some(node), ClientRequest::BrokenLinks).await;
             if matches!(response, Ok(ClientResponse::BrokenLinks(links)) if links.is_flapping_among(&self.majority)) {
                 self.on_probation_at.set(Instant::now());
             }

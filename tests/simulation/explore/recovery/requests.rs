@@ -27,7 +27,7 @@ pub async fn status(machine: &Machine) -> Option<Status> {
     let node = machine.config.node.id;
     let builder = Client::builder().servers([machine.config.node.advertise.clone()]);
     let client = builder.timeout(TIMEOUT).seed(node.0.into()).connect().await.ok()?;
-    match client.request(Some(node), ClientRequest::Problems).await.ok()? {
+    match client.admin().request(Some(node), ClientRequest::Problems).await.ok()? {
         ClientResponse::Problems(problems) => Some(Status { node, client, problems }),
         other => panic!("{other:?} lists no problems"),
     }
@@ -42,7 +42,7 @@ pub async fn members(Status { node, client, .. }: &Status) -> Result<Vec<NodeId>
 
 /// Every shard must have a leader and all its voters.
 pub async fn check_shards(Status { node, client, .. }: &Status) -> Result<(), String> {
-    let shards = match client.request(Some(*node), ClientRequest::Shards).await {
+    let shards = match client.admin().request(Some(*node), ClientRequest::Shards).await {
         Ok(ClientResponse::Shards(shards)) => shards,
         other => return Err(format!("node {node} shows no shards: {other:?}")),
     };
@@ -56,18 +56,18 @@ pub async fn check_shards(Status { node, client, .. }: &Status) -> Result<(), St
 pub async fn accept_loss(Status { node, client, .. }: &Status, census: &Census) -> Result<String, ClientError> {
     // Staged removals would add their own losses.
     client.change(ChangeRequest::Clear).await?;
-    let ClientResponse::Losses(losses) = client.request(Some(*node), ClientRequest::Losses).await? else {
+    let ClientResponse::Losses(losses) = client.admin().request(Some(*node), ClientRequest::Losses).await? else {
         panic!("the response lists no losses");
     };
     census.accept(&losses);
     let description = losses.to_string();
-    client.request(Some(*node), ClientRequest::AcceptLoss(losses)).await?;
+    client.admin().request(Some(*node), ClientRequest::AcceptLoss(losses)).await?;
     Ok(description)
 }
 
 pub async fn end_hold(status: &Status, bucket: &str, command: ReshardCommand) -> Result<(), ClientError> {
     let request = ClientRequest::Reshard(ReshardRequest { bucket: bucket.into(), command });
-    status.client.request(Some(status.node), request).await.map(drop)
+    status.client.admin().request(Some(status.node), request).await.map(drop)
 }
 
 pub async fn dismiss(status: &Status, path: &str, recorder: &Recorder) -> Result<(), ClientError> {
