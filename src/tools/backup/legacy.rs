@@ -10,28 +10,40 @@ use kv_coordination::registry::Policies;
 use kv_core::bucket::{BucketMap, BucketSettings};
 use kv_core::key::DEFAULT_BUCKET;
 use kv_wire::bucket::BasicProperties;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::gap::{Gap, Scope};
-use crate::manifest::Manifest;
 
 const FORMAT_OF_SERIES: u32 = 4;
 const FORMAT_OF_GAPS: u32 = 5;
 
 /// Whether the format shows that the backup belongs to a series.
-pub fn needs_layout(manifest: &Manifest) -> bool {
-    manifest.format == FORMAT_OF_SERIES || manifest.format == FORMAT_OF_GAPS && manifest.is_complete()
+pub fn needs_layout(format: u32, is_complete: bool) -> bool {
+    format == FORMAT_OF_SERIES || format == FORMAT_OF_GAPS && is_complete
 }
 
-/// The gaps of a backup from release 0.1.4 or earlier, which recorded only their causes. `None` for a later format.
-pub fn infer_gaps(manifest: &Manifest) -> Option<Vec<Gap>> {
+/// What release 0.1.4 and earlier ones recorded in place of gaps.
+#[derive(Deserialize)]
+struct GapCauses {
+    format: u32,
+    nodes: Vec<IgnoredAny>,
+    missing: Vec<IgnoredAny>,
+    unreadable: u64,
+    layout: Option<IgnoredAny>,
+    metadata: Option<IgnoredAny>,
+}
+
+/// The gaps of the manifest `text`, which lists none. `None` if its format must list them.
+pub fn infer_gaps(text: &[u8], buckets: &BucketMap) -> Option<Vec<Gap>> {
+    let manifest: GapCauses = serde_json::from_slice(text).ok()?;
     if manifest.format >= FORMAT_OF_GAPS {
         return None;
     }
     let members = manifest.nodes.len() + manifest.missing.len();
     let faulty = manifest.missing.len() + usize::from(manifest.unreadable > 0);
-    let inherited = manifest.buckets.get(DEFAULT_BUCKET).map(BucketSettings::inherited).unwrap_or_default();
-    let named = manifest.buckets.iter().map(|(name, settings)| (Scope::Bucket { bucket: name.clone() }, settings));
+    let inherited = buckets.get(DEFAULT_BUCKET).map(BucketSettings::inherited).unwrap_or_default();
+    let named = buckets.iter().map(|(name, settings)| (Scope::Bucket { bucket: name.clone() }, settings));
     let mut gaps = vec![];
     for (scope, settings) in named.chain([(Scope::OtherBuckets, &inherited)]) {
         let replicas = settings.n.map_or(members, usize::from).min(members);
@@ -78,23 +90,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::manifest::{FORMAT, to_json};
-
-    #[test]
-    fn only_an_old_manifest_may_lack_its_gaps() {
-        let parse = |format: u32, has_gaps: bool| {
-            let mut manifest = json!(Manifest { format, partitions: 1, unreadable: 1, ..Manifest::default() });
-            if !has_gaps {
-                manifest.as_object_mut().unwrap().remove("gaps");
-            }
-            Manifest::parse(&to_json(&manifest))
-        };
-        assert!(!parse(3, false).unwrap().is_complete());
-        assert!(parse(FORMAT, true).unwrap().is_complete());
-        for (format, has_gaps) in [(FORMAT, false), (FORMAT_OF_GAPS, false), (FORMAT_OF_GAPS, true), (4, true)] {
-            assert!(parse(format, has_gaps).unwrap_err().contains("is corrupt"), "{format}, {has_gaps}");
-        }
-    }
 
     #[test]
     fn a_manifest_keeps_its_released_keys() {

@@ -202,11 +202,12 @@ impl Manifest {
         let mut manifest: Manifest = serde_json::from_slice(text).map_err(corrupt)?;
         if gaps.is_none() {
             // Without its gaps, an incomplete backup would pass for a complete one.
-            manifest.gaps = legacy::infer_gaps(&manifest).ok_or_else(|| format!("{MANIFEST} is corrupt"))?;
+            let inferred = legacy::infer_gaps(text, &manifest.buckets);
+            manifest.gaps = inferred.ok_or_else(|| format!("{MANIFEST} is corrupt"))?;
         }
         let is_consistent = match &manifest.layout {
             Some(layout) => layout.checksum() == manifest.checksum,
-            None => !legacy::needs_layout(&manifest),
+            None => !legacy::needs_layout(manifest.format, manifest.is_complete()),
         };
         if is_consistent && manifest.partitions > 0 { Ok(manifest) } else { Err(format!("{MANIFEST} is corrupt")) }
     }
@@ -251,6 +252,29 @@ impl Manifest {
                 format!("{buckets}, {}, {}{indexes}", count(metadata.users, "user"), count(metadata.znodes, "znode"))
             }
             None => format!("{buckets}; users and znodes are not included"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_an_old_manifest_may_lack_its_gaps() {
+        let parse = |format: u32, has_gaps: bool| {
+            let mut manifest = json!(Manifest { format, partitions: 1, unreadable: 1, ..Manifest::default() });
+            if !has_gaps {
+                manifest.as_object_mut().unwrap().remove("gaps");
+            }
+            Manifest::parse(&to_json(&manifest))
+        };
+        assert!(!parse(3, false).unwrap().is_complete());
+        assert!(parse(FORMAT, true).unwrap().is_complete());
+        for (format, has_gaps) in [(FORMAT, false), (5, false), (5, true), (4, true)] {
+            assert!(parse(format, has_gaps).unwrap_err().contains("is corrupt"), "{format}, {has_gaps}");
         }
     }
 }
