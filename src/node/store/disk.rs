@@ -223,6 +223,7 @@ impl Disk {
     }
 
     /// Blocks until all submitted batches are written, and fsynced unless the policy is `never`. Call it last.
+    /// A simulation cannot block, so its writer finishes only if the node keeps running.
     pub fn finish(&self) {
         self.queue.send(ToWriter::Finish);
         let thread = self.thread.lock().expect("no panic while a thread is joined").take();

@@ -59,7 +59,7 @@ impl Plan {
         }
         let replication = plan.nodes.min(3) as u8;
         let mut buckets = buckets(rng, replication, true);
-        // The manual promises nothing for a shard with several replicas, since one of them can forget its vote.
+        // A shard with several replicas can lose a write that one of them still has, as the manual warns.
         if plan.nodes > 1 {
             buckets.retain(|_, bucket| !bucket.transactions);
             buckets.entry("siblings".into()).or_default();
