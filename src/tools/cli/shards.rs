@@ -71,8 +71,7 @@ impl Shards {
             return Err(CliError::Usage(format!("bucket {} is not transactional, so it has no shards", self.name)));
         };
         let (cross_slot, are_all_up) = count_cross_slot(&client, &total.bucket).await?;
-        // A node of release 0.1.6 has no such report.
-        let mut running = resharding::reports(&client).await.unwrap_or_default();
+        let mut running = resharding::reports(&client).await?;
         running.retain(|report| report.bucket == total.bucket);
         if output.is_json() {
             output.json(&json!({

@@ -36,16 +36,14 @@ impl Plan {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let changes = RebalanceClient::connect(&connection).await?;
         let planned = preview(&changes).await?;
-        // A node of release 0.1.5 has no such report. The commit checks again.
-        let losses = recovery::losses(&changes.client, ClientRequest::Losses).await.ok();
-        let lost = losses.as_ref().filter(|losses| !losses.is_empty());
+        let losses = recovery::losses(&changes.client, ClientRequest::Losses).await?;
         if output.is_json() {
             let mut document = as_json(&planned);
             document["losses"] = json!(losses);
             output.json(&document);
-        } else if let Some(lost) = lost {
+        } else if !losses.is_empty() {
             print(&planned, &changes.cluster, output);
-            output.paragraph().line(format_args!("* No healthy store that stays has a whole copy of {lost}."));
+            output.paragraph().line(format_args!("* No healthy store that stays has a whole copy of {losses}."));
             output.line("  Start a node that has one, or give that data up with `cluster commit --accept-loss`.");
         } else {
             print_with_next_step(&planned, &changes.cluster, output);
