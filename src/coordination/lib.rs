@@ -9,7 +9,7 @@
 //! - [`api`] and [`status`]: the interfaces for clients and for operators;
 //! - [`clock`]: the clock for sessions and leases;
 //! - [`local`], [`zookeeper`] and [`nookeeper`]: the providers (in-process, external ZooKeeper, and embedded Raft);
-//! - [`conformance`]: the test suite that every provider must pass;
+//! - `conformance`: the test suite that every provider must pass;
 //! - [`registry`]: KV's records in the tree.
 //!
 //! A node builds its ring from a [`Membership`], which it reads from the registry through its [`SharedSession`]. It
@@ -17,6 +17,7 @@
 
 pub mod api;
 pub mod clock;
+#[cfg(any(test, feature = "conformance"))]
 pub mod conformance;
 pub mod local;
 pub mod nookeeper;
