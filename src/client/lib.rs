@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 pub use admin::Admin;
 pub use answer::{Read, Written};
-pub use backup::{Backup, Copied};
+pub use backup::{Backup, BackupAdmin, Copied};
 pub use backup::{IncompleteBucket, ReplicaFault};
 pub use builder::Builder;
 pub use collection::{AnyEntry, AnyRead, AnyValue, PutCollection};

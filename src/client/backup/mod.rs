@@ -271,7 +271,41 @@ fn uncovered(ring: &Ring, is_available: impl Fn(NodeId) -> bool) -> Option<(Part
     })
 }
 
+/// The part of a [`Backup`] that only KV's own tools use. The crate `kv` does not export it.
+#[derive(Clone, Copy)]
+pub struct BackupAdmin<'b>(&'b Backup);
+
+impl BackupAdmin<'_> {
+    /// The node whose failure has ended the backup. A new backup may succeed without it.
+    pub fn failed_node(self) -> Option<NodeId> {
+        self.0.failed_node
+    }
+
+    /// The buckets that this backup covers.
+    pub fn buckets(self) -> BucketMap {
+        self.0.completeness.report.buckets.settings.clone()
+    }
+
+    /// The buckets of which the backup may lack keys or versions.
+    pub fn incomplete_buckets(self) -> Vec<IncompleteBucket> {
+        self.0.completeness.incomplete_buckets()
+    }
+
+    /// For a backup that runs within `node`, where round trips are cheap: reads its shards in small pages, which delay
+    /// its other requests less.
+    pub async fn shrink_pages_of(self, node: NodeId) -> Result<(), ClientError> {
+        let own = self.0.merger.sources.iter().filter(|source| source.node == node);
+        let requests = own.map(|source| (node, BackupCommand::ShrinkPages { snapshot: source.snapshot }));
+        self.0.client.ask_all(requests).await.into_iter().try_for_each(|(_, answer)| answer.map(drop))
+    }
+}
+
 impl Backup {
+    /// What KV's own tools need. It may change in any release.
+    pub fn admin(&self) -> BackupAdmin<'_> {
+        BackupAdmin(self)
+    }
+
     /// The snapshots that make up the backup, sorted by node.
     pub fn snapshots(&self) -> &[SnapshotReport] {
         &self.snapshots
@@ -287,16 +321,6 @@ impl Backup {
         &self.missing_buckets
     }
 
-    /// The node whose failure has ended the backup. A new backup may succeed without it.
-    pub fn failed_node(&self) -> Option<NodeId> {
-        self.failed_node
-    }
-
-    /// The buckets that this backup covers.
-    pub fn buckets(&self) -> BucketMap {
-        self.completeness.report.buckets.settings.clone()
-    }
-
     /// The cluster's total number of partitions.
     pub fn partitions(&self) -> u32 {
         self.merger.partitions
@@ -310,12 +334,7 @@ impl Backup {
     /// Whether the backup has every write that its bucket's quorum acknowledged, despite the skipped members and the
     /// unreadable records. Check this after the last page, and before you delete an older backup.
     pub fn is_complete(&self) -> bool {
-        self.missing_buckets.is_empty() && self.incomplete_buckets().is_empty()
-    }
-
-    /// The buckets of which the backup may lack keys or versions.
-    pub fn incomplete_buckets(&self) -> Vec<IncompleteBucket> {
-        self.completeness.incomplete_buckets()
+        self.missing_buckets.is_empty() && self.completeness.incomplete_buckets().is_empty()
     }
 
     /// Returns the next page. At the end it releases the snapshots and returns `None`.
@@ -407,14 +426,6 @@ impl Backup {
         let reason = "its records differ from those of a replica with the same Merkle root, and both are being \
                       repaired; start the backup again, and check the nodes' disks";
         Failure::Unavailable { node, reason: reason.into() }.into()
-    }
-
-    /// For a backup that runs within `node`, where round trips are cheap: reads its shards in small pages, which delay
-    /// its other requests less.
-    pub async fn shrink_pages_of(&self, node: NodeId) -> Result<(), ClientError> {
-        let own = self.merger.sources.iter().filter(|source| source.node == node);
-        let requests = own.map(|source| (node, BackupCommand::ShrinkPages { snapshot: source.snapshot }));
-        self.client.ask_all(requests).await.into_iter().try_for_each(|(_, answer)| answer.map(drop))
     }
 
     /// Keeps the snapshots from lapsing while the caller reads no page.

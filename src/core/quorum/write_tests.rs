@@ -321,7 +321,8 @@ proptest! {
     #[test]
     fn refuses_only_the_impossible(setting in setting()) {
         let live = |store| setting.live.contains(&store);
-        let start = WriteMachine::start(setting.sizes.n, setting.sizes, setting.route.clone(), setting.coordinator, &live);
+        let sizes = setting.sizes;
+        let start = WriteMachine::start(sizes.n, sizes, setting.route.clone(), setting.coordinator, &live);
         let Stock { displaced, given_up, .. } = Stock::of(&setting);
         let possible_in = |set: &BTreeSet<StoreId>| {
             let able = set.iter().filter(|owner| setting.live.contains(owner) && Some(**owner) != displaced);

@@ -35,8 +35,8 @@ pub async fn complete(tree: Tree<'_>, buckets: &ReportedBuckets) -> Result<Bucke
     Ok(buckets.iter().map(|(name, basic)| (name.clone(), policies.complete(name, basic.clone()))).collect())
 }
 
-/// The buckets as a node has them now, which the client's own ring may not. Any user may ask this, and the node needs no
-/// majority to answer.
+/// The buckets as a node has them now, which the client's own ring may not. Any user may ask this, and the node needs
+/// no majority to answer.
 pub async fn read_from_node(client: &Client) -> Result<Buckets, CliError> {
     let Inspection::Ring(report) = client.inspect_any(Inspect::Ring).await? else {
         return Err(CliError::unexpected_response());

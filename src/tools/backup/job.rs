@@ -60,7 +60,7 @@ impl BackupJob<'_> {
     /// A snapshot is one moment of one replica, so another replica cannot continue it.
     fn may_restart(&self, source: &Source, error: &CliError, failed: &mut Vec<NodeId>) -> bool {
         let is_allowed = self.nodes.is_empty() && failed.len() < RESTARTS_MAX && error.exit() != Exit::Denied;
-        let Some(node) = source.snapshots.failed_node().filter(|_| is_allowed) else { return false };
+        let Some(node) = source.snapshots.admin().failed_node().filter(|_| is_allowed) else { return false };
         note(format_args!("note: starting the backup again, because node {node} has failed: {error}"));
         failed.push(node);
         true

@@ -72,10 +72,10 @@ impl Snapshot {
         Snapshot { source, partitions, now_ms: now_ms(), expired: 0, decoder: Decoder::default() }
     }
 
-    /// See [`Backup::shrink_pages_of`].
+    /// See [`kv_client::BackupAdmin::shrink_pages_of`].
     pub async fn shrink_pages_of(&self, node: NodeId) -> Result<(), ClientError> {
         match &self.source {
-            Source::Cluster(backup) => backup.shrink_pages_of(node).await,
+            Source::Cluster(backup) => backup.admin().shrink_pages_of(node).await,
             Source::Folder { .. } => Ok(()),
         }
     }
@@ -194,7 +194,7 @@ async fn next_of_cluster(backup: &mut Backup) -> Result<Option<Vec<(Key, Bytes)>
     if let Some(page) = backup.next_page().await? {
         return Ok(Some(page.objects));
     }
-    match describe_gaps(&Vec::from_iter(backup.incomplete_buckets().into_iter().map(Gap::from))) {
+    match describe_gaps(&Vec::from_iter(backup.admin().incomplete_buckets().into_iter().map(Gap::from))) {
         Some(gaps) => Err(CliError::Usage(format!("the cluster's snapshot {gaps}; fix what `kv-cli status` reports"))),
         None => Ok(None),
     }

@@ -51,7 +51,7 @@ impl Source {
         let mut manifest = Manifest::begin(&snapshots, &client.ring().cluster, buckets);
         manifest.losses = losses;
         manifest.has_chosen_nodes = Some(!nodes.is_empty());
-        for (name, bucket) in snapshots.buckets() {
+        for (name, bucket) in snapshots.admin().buckets() {
             if bucket.transactions && !manifest.buckets.get(&name).is_some_and(|known| known.transactions) {
                 manifest.add_gap(Gap::in_metadata(format!("they were read from a node without bucket {name}")));
                 manifest.buckets.insert(name, bucket);
@@ -89,7 +89,7 @@ impl Source {
             }
         }
         self.manifest.unreadable = self.snapshots.unreadable();
-        for bucket in self.snapshots.incomplete_buckets() {
+        for bucket in self.snapshots.admin().incomplete_buckets() {
             self.manifest.add_gap(bucket.into());
         }
         Ok(true)

@@ -10,9 +10,8 @@ fn the_ring_and_bucket_records_keep_their_bytes() {
     let store = json_text(&StoreId(1));
     let group = format!(r#"{{"founders":[{store}],"generation":0,"id":7,"phase":"active","since":{epoch}}}"#);
     let shard = |id, slots| {
-        format!(
-            r#"{{"founders":[0],"generation":0,"id":{id},"phase":"active","place":"0","since":{epoch},"slots":{slots}}}"#
-        )
+        let group = format!(r#""founders":[0],"generation":0,"id":{id},"phase":"active""#);
+        format!(r#"{{{group},"place":"0","since":{epoch},"slots":{slots}}}"#)
     };
     let shards = format!(r#"{{"shards":[{},{}],"stores":[{store}]}}"#, shard(8, "[0,8191]"), shard(9, "[8192,16383]"));
     let text = [

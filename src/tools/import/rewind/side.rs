@@ -155,7 +155,7 @@ impl ClusterReader {
         let task = tokio::spawn(async move {
             let sent = send_pages(&mut snapshots, sender).await;
             snapshots.release().await;
-            sent.map(|()| snapshots.incomplete_buckets().into_iter().map(Gap::from).collect())
+            sent.map(|()| snapshots.admin().incomplete_buckets().into_iter().map(Gap::from).collect())
         });
         ClusterReader { pages, task: Some(task), gaps: vec![] }
     }
