@@ -172,10 +172,10 @@ summarize() {
         }' "$logs"/*.log "$logs/not-run"
 }
 
-# The smaller executables use the other cores while the largest one compiles.
-build --test end_to_end --test component --test simulation | grep /end_to_end- >"$logs/end-to-end.built" || exit 1
-# `--examples` selects the features that the tests have.
-[[ ${2:-} != build ]] || exec cargo build "${flags[@]}" --examples --bin kv-bench
+# The smaller executables use the other cores while the largest one compiles. The last one brings kv-bench.
+build --test end_to_end --test component --test simulation --test makefile |
+    grep /end_to_end- >"$logs/end-to-end.built" || exit 1
+[[ ${2:-} != build ]] || exit 0
 # End-to-end tests mostly wait for other processes, so the others are built and run meanwhile.
 {
     (renice -n 10 -p $BASHPID >/dev/null; build --tests) | grep -v -e /end_to_end- -e "${KV_SKIPPED_SUITE:-^$}" \
