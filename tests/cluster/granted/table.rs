@@ -421,11 +421,11 @@ async fn try_all(locked: &Locked, user: &str, has: Option<&[Right]>) {
         Ok(mut connection) => {
             for (takes, request) in extensions("b") {
                 let answer = format!("{:?}", connection.request([request.encode()]).await);
-                judge(takes, &format!("{request:?}"), answer.clone(), answer.contains("access denied"));
+                judge(takes, &format!("{request:?}"), answer.clone(), answer.contains("Err(Denied"));
             }
             for (takes, message) in native(&Key::bare("k")) {
                 let answer = format!("{:?}", connection.ask(&message).await);
-                judge(takes, &format!("{message:?}"), answer.clone(), answer.contains("access denied"));
+                judge(takes, &format!("{message:?}"), answer.clone(), answer.contains("Err(Denied"));
             }
         }
     }

@@ -92,11 +92,7 @@ impl Vault {
         let is_root = user.name == ROOT.name;
         let mut exchanges = vec![];
         let mut record = |takes, request: String, received: Vec<u8>, answer: String| {
-            assert!(
-                answer.contains("access denied") || !is_administrative(takes),
-                "{}: {request}: {answer}",
-                user.name
-            );
+            assert!(answer.contains("Err(Denied") || !is_administrative(takes), "{}: {request}: {answer}", user.name);
             exchanges.push(Exchange { request, received });
         };
         for (takes, request) in table::extensions(bucket) {
