@@ -25,6 +25,8 @@ pub struct Facts {
     pub statuses: Vec<StatusReport>,
     /// Likewise.
     pub stats: Vec<StatsReport>,
+    /// The nodes that are up, but were not asked for those two.
+    pub unasked: BTreeSet<NodeId>,
     /// The seconds until each node's certificate expires. Negative if it has, or if it is invalid.
     pub certificates: BTreeMap<NodeId, i64>,
     pub impaired: ImpairedNodes,
@@ -40,7 +42,7 @@ pub struct Facts {
 
 impl Facts {
     pub(crate) fn answering_nodes(&self) -> BTreeSet<NodeId> {
-        self.statuses.iter().map(|status| status.node).collect()
+        self.statuses.iter().map(|status| status.node).chain(self.unasked.iter().copied()).collect()
     }
 
     /// A node behind a bad link counts, although it does not answer.

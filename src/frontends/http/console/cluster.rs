@@ -40,7 +40,8 @@ pub async fn session(backend: web::Data<Backend>, Authenticated(caller): Authent
 
 pub async fn cluster(backend: web::Data<Backend>, Authenticated(caller): Authenticated) -> HttpResult {
     let node = backend.with_node(NodeHandle::clone)?;
-    let (facts, backup) = tokio::join!(problems::gather(&node, &caller), node.gateway.backup_age());
+    let (facts, backup) =
+        tokio::join!(problems::gather(&node, &caller, problems::Asked::AllNodes), node.gateway.backup_age());
     let facts = facts?;
     let report = facts.cluster.as_ref().ok_or_else(unexpected_answer)?;
     let mut document = json!(report);

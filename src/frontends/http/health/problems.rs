@@ -16,19 +16,29 @@ use super::outage;
 use crate::error::HttpResult;
 use crate::object::unexpected_answer;
 
-/// Asks all nodes at once, so that one that does not answer costs a single timeout.
-pub async fn gather(node: &NodeHandle, caller: &Caller) -> HttpResult<Facts> {
+/// Whose status and statistics to gather.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Asked {
+    AllNodes,
+    /// For the metrics. Every node is scraped, and a scrape must not wait for a node that does not answer.
+    ThisNode,
+}
+
+/// Sends all requests at once, so that a node that does not answer costs a single timeout.
+pub async fn gather(node: &NodeHandle, caller: &Caller, asked: Asked) -> HttpResult<Facts> {
     caller.may(Need::Progress)?;
     let (cluster, ring, recovery, backups, watched) = tokio::join!(
         node.show(caller, Inspect::Cluster),
         node.ring_report(),
         node.pending_steps(),
         node.gateway.backup_places(),
-        gather_watched(node, caller)
+        gather_watched(node, caller, asked)
     );
     let Inspection::Cluster(cluster) = cluster? else { return Err(unexpected_answer()) };
     let own = cluster.members.iter().find(|member| member.node == cluster.asked);
+    let unasked = cluster.members.iter().filter(|member| member.up && asked == Asked::ThisNode);
     Ok(Facts {
+        unasked: unasked.map(|member| member.node).collect(),
         options: own.map(|member| format!(" --servers {}", quoted(&member.address))).unwrap_or_default(),
         ring: ring.map(Arc::new),
         cluster: Some(*cluster),
@@ -42,12 +52,17 @@ pub async fn gather(node: &NodeHandle, caller: &Caller) -> HttpResult<Facts> {
 }
 
 /// The facts that need the `watch` permission, which an administrator may lack.
-async fn gather_watched(node: &NodeHandle, caller: &Caller) -> HttpResult<Facts> {
+async fn gather_watched(node: &NodeHandle, caller: &Caller, asked: Asked) -> HttpResult<Facts> {
     if !caller.could(Need::All(Right::Watch)) {
         return Ok(Facts::default());
     }
-    let (samples, stats, shards, reshardings) =
-        tokio::join!(node.samples(caller), node.cluster_stats(), node.shard_reports(), node.reshard_reports());
+    let of_nodes = async {
+        match asked {
+            Asked::AllNodes => tokio::join!(node.samples(caller), node.cluster_stats()),
+            Asked::ThisNode => (Ok(Vec::from_iter(node.own_sample().await)), Vec::from_iter(node.own_stats().await)),
+        }
+    };
+    let ((samples, stats), shards, reshardings) = tokio::join!(of_nodes, node.shard_reports(), node.reshard_reports());
     Ok(Facts { stats, groups: GroupReport::totals(&shards), shards, reshardings, ..of_samples(samples?) })
 }
 

@@ -80,7 +80,7 @@ impl Snapshot {
     }
 
     fn problems(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let help = "Problems of the whole cluster that this node finds, as its console lists them.";
+        let help = "Problems of this node, and those of the cluster that it sees.";
         let mut family = encoder.encode_descriptor("kv_problems", help, None, MetricType::Gauge)?;
         for severity in Severity::ALL {
             let count = self.problems.iter().filter(|problem| problem.severity == severity).count();

@@ -19,7 +19,7 @@ use kv_wire::report::{ClusterReport, HintsReport, Inspect, Inspection, StatusRep
 use super::backups::PlaceMetrics;
 use crate::backend::Backend;
 use crate::error::{HttpError, HttpResult};
-use crate::health::problems;
+use crate::health::problems::{self, Asked};
 
 /// The node's state at the time of one scrape.
 #[derive(Debug)]
@@ -56,8 +56,11 @@ impl Snapshot {
         let node = backend.with_node(NodeHandle::clone)?;
         let status = node.show(caller, Inspect::Status).await?;
         let hints = node.show(caller, Inspect::Hints).await?;
-        let (facts, keyspace, backup) =
-            tokio::join!(problems::gather(&node, caller), node.keyspace(keyspace::RECENT), node.gateway.backup_age());
+        let (facts, keyspace, backup) = tokio::join!(
+            problems::gather(&node, caller, Asked::ThisNode),
+            node.keyspace(keyspace::RECENT),
+            node.gateway.backup_age()
+        );
         let facts = facts?;
         let problems = problems::of_cluster(&node, &facts);
         let backup_places = PlaceMetrics::of(&facts);

@@ -121,7 +121,7 @@ impl NodeHandle {
     }
 
     /// With the disk usage of the last sample.
-    pub(crate) async fn own_stats(&self) -> Option<StatsReport> {
+    pub async fn own_stats(&self) -> Option<StatsReport> {
         let mut report = self.inner.inspector.send(TakeStats).await.ok()?;
         self.add_transaction_stats(&mut report);
         Some(report)
