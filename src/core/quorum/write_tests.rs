@@ -422,7 +422,9 @@ proptest! {
             for set in [route.owners(n), route.others(n)].into_iter().filter(|set| !set.is_empty()) {
                 let share_of = |holder: StoreId| write.machine.shares.iter().find(|s| s.holder == holder).map(|s| s.owner);
                 let held = write.machine.holders().filter(|&holder| share_of(holder).is_some_and(|o| set.contains(&o)));
-                prop_assert!(held.count() >= setting.sizes.needed as usize);
+                // A ring with another replication factor resizes the quorum.
+                let sizes = setting.sizes.for_list(setting.route.owners.len(), set.len(), n);
+                prop_assert!(held.count() >= sizes.needed as usize);
             }
         }
     }
