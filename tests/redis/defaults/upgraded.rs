@@ -47,9 +47,11 @@ async fn upgrade_all(nodes: &mut Nodes) {
 async fn until_reconnected(nodes: &Nodes) {
     let client = nodes.cluster.patient_client().await;
     for id in nodes.cluster.ids() {
-        until_true("the node has all its links", async || match client.inspect(NodeId(id), Inspect::Status).await {
-            Ok(Inspection::Status(status)) => status.peers.iter().all(|peer| peer.up),
-            _ => false,
+        until_true("the node has its lease and all its links", async || {
+            match client.inspect(NodeId(id), Inspect::Status).await {
+                Ok(Inspection::Status(status)) => status.leased && status.peers.iter().all(|peer| peer.up),
+                _ => false,
+            }
         })
         .await;
     }
