@@ -48,7 +48,7 @@ impl Plan {
         } else {
             print_with_next_step(&planned, &changes.cluster, output);
         }
-        Ok(if planned.plan.refusals.is_empty() && lost.is_none() { Exit::Done } else { Exit::Usage })
+        Ok(if planned.plan.refusals.is_empty() && losses.is_empty() { Exit::Done } else { Exit::Usage })
     }
 }
 
