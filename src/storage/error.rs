@@ -18,8 +18,8 @@ pub enum StorageError {
     DiskFull { path: PathBuf, bytes_free: u64 },
     /// The data of an older release must be rewritten before the store serves, and its copy does not fit.
     #[error(
-        "{} has data of an older release, and rewriting it needs {} MiB of free disk space, but {} MiB are free. No data \
-         was lost. Free more space or enlarge the disk, and start the node again",
+        "{} has data of an older release, and rewriting it needs {} MiB of free disk space, but {} MiB are free. \
+         No data was lost. Free more space or enlarge the disk, and start the node again",
         path.display(), bytes_needed.div_ceil(1 << 20), bytes_free >> 20
     )]
     NoSpaceToMigrate { path: PathBuf, bytes_needed: u64, bytes_free: u64 },

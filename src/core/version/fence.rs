@@ -219,7 +219,8 @@ mod tests {
 
     #[test]
     fn a_lock_lasts_until_the_proposal_the_release_or_the_timeout() {
-        let (mut fence, key) = (Fence::new(MEMORY, 0), key("k"));
+        let mut fence = Fence::new(MEMORY, 0);
+        let key = key("k");
         assert_eq!(fence.grant(&key, request(5, A), at(0)), Ok(()));
         assert!(fence.admits(&key, 5, at(0)), "a repair of the proposed value");
         assert_eq!(fence.grant(&key, request(6, B), at(0)), Err(5));
@@ -234,7 +235,8 @@ mod tests {
     #[test]
     fn a_retained_claim_ends_with_a_newer_command_or_a_rival_in_its_partition() {
         let stored = |name, partition| Key::bare(name).stored(Partition(partition));
-        let (mut fence, key) = (Fence::new(MEMORY, 0), stored("k", 1));
+        let mut fence = Fence::new(MEMORY, 0);
+        let key = stored("k", 1);
         fence.grant(&key, request(5, A), at(0)).unwrap();
         fence.grant(&stored("other", 1), request(6, A), at(20)).unwrap();
         fence.grant(&stored("other", 2), request(7, B), at(40)).unwrap();
@@ -247,7 +249,8 @@ mod tests {
 
     #[test]
     fn promises_outlive_their_claims_and_a_restart() {
-        let (mut running, key) = (Fence::new(MEMORY, 0), key("k"));
+        let mut running = Fence::new(MEMORY, 0);
+        let key = key("k");
         running.grant(&key, request(9, B), at(0)).unwrap();
         for mut fence in [running, Fence::new(MEMORY, 9)] {
             assert_eq!(fence.grant(&key, request(8, A), at(20)), Err(9));
@@ -275,7 +278,8 @@ mod tests {
 
     #[test]
     fn who_has_not_claimed_here_passes_unless_a_newer_claim_may_be_forgotten() {
-        let (mut fence, key) = (Fence::new(MEMORY, 0), key("k"));
+        let mut fence = Fence::new(MEMORY, 0);
+        let key = key("k");
         assert!(!fence.admits(&key, 5, at(9)), "claimed before the replica began");
         assert!(fence.admits(&key, 5, at(10)));
         fence.grant(&key, request(5, A), at(10)).unwrap();

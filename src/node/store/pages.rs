@@ -81,7 +81,8 @@ pub fn page_error(error: StorageError) -> PageError {
     }
 }
 
-/// Reads a key. A wait for the disk exceeds any allowance, which moves the caller's computation from its event loop to another thread.
+/// Reads a key. A wait for the disk exceeds any allowance, which moves the caller's computation from its event loop
+/// to another thread.
 pub fn get_within_allowance(
     engine: &dyn Engine,
     space: Space,

@@ -49,7 +49,8 @@ impl TableFiles {
         let keyspace = store.keyspace(self.space);
         let has_changed = self.version.replace(view.tables.version) != Some(view.tables.version);
         if has_changed {
-            let (tables, folder) = (view.tables.iter().map(|table| table.id()).collect(), tables_folder(keyspace));
+            let tables = view.tables.iter().map(|table| table.id()).collect();
+            let folder = tables_folder(keyspace);
             self.tables.difference(&tables).for_each(|replaced| disposal.hold(folder.join(replaced.to_string())));
             self.tables = tables;
         }

@@ -207,7 +207,8 @@ impl SpaceReclaimer {
 
     /// Returns whether the keyspace's tables are free of garbage.
     fn compact_tree(&self, space: Space, written_per_s: u64) -> bool {
-        let (store, tables) = (&*self.store, self.store.view.load().tree(space).tables.clone());
+        let store = &*self.store;
+        let tables = self.store.view.load().tree(space).tables.clone();
         let (bytes, is_short) = (tables.bytes(), store.budget.is_short());
         if tables.level_bytes.last() == Some(&bytes) && tables.iter().all(|table| table.tombstone_count() == 0) {
             return true;

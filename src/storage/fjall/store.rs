@@ -147,7 +147,8 @@ impl Writer<'_> {
 
     /// All changes share a sequence number; of two changes to one key, the later wins.
     pub fn commit(&self, changes: impl Iterator<Item = (Space, Bytes, Option<Bytes>)>) -> Result<(), StorageError> {
-        let (store, mut is_changed) = (self.store, [false; Space::ALL.len()]);
+        let store = self.store;
+        let mut is_changed = [false; Space::ALL.len()];
         let (mut batch, view) = (store.database.batch(), store.view.load());
         let mut ends_with_removal = [false; Space::ALL.len()];
         let mut fingerprint = None;

@@ -198,7 +198,8 @@ fn a_failure_in_the_background_poisons() {
 #[test]
 fn a_snapshot_without_queues_does_not_keep_their_memtables() {
     let dir = tempfile::tempdir().unwrap();
-    let (engine, mut batch) = (open(dir.path()), Batch::default());
+    let engine = open(dir.path());
+    let mut batch = Batch::default();
     batch.put(Space::Queues, &b"reap/1"[..], vec![1; 100_000]);
     batch.put(Space::Pages, &b"pages/1"[..], vec![1; 1000]);
     engine.apply(batch).unwrap();

@@ -158,7 +158,8 @@ mod tests {
     fn a_second_sealed_memtable_stops_only_large_writes() {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path());
-        let (store, space) = (&engine.store, engine.store.keyspace(Space::Objects));
+        let store = &engine.store;
+        let space = engine.store.keyspace(Space::Objects);
         let _flushing = space.tree.get_flush_lock();
         for expected in [[0.0, 0.0], [0.0, 1.0], [1.0, 1.0]] {
             let mut batch = Batch::default();

@@ -24,7 +24,8 @@ fn write(engine: &FjallEngine, space: Space, keys: impl IntoIterator<Item = u32>
 fn no_read_sees_part_of_a_batch() {
     const KEYS: u32 = 200;
     let dir = tempfile::tempdir().unwrap();
-    let (engine, is_done) = (open_with_memory(dir.path(), MIB), AtomicBool::new(false));
+    let engine = open_with_memory(dir.path(), MIB);
+    let is_done = AtomicBool::new(false);
     write(&engine, Space::Objects, 0..KEYS, Some(&0u32.to_be_bytes()));
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -59,7 +60,8 @@ fn a_snapshot_keeps_its_data_but_no_later_memtable() {
 #[test]
 fn a_page_passes_a_bounded_number_of_tombstones() {
     let dir = tempfile::tempdir().unwrap();
-    let (engine, removed) = (open_with_memory(dir.path(), 64 * MIB), 3 * SKIPPED_MAX as u32);
+    let engine = open_with_memory(dir.path(), 64 * MIB);
+    let removed = 3 * SKIPPED_MAX as u32;
     write(&engine, Space::Hints, 0..removed, None);
     write(&engine, Space::Hints, [removed], Some(b"live"));
     let first = engine.scan_page(Space::Hints, b"", None, 2).unwrap();
@@ -87,7 +89,8 @@ fn a_backlog_is_compacted_without_further_writes() {
 #[test]
 fn steps_reclaim_garbage_and_leave_other_tables_alone() {
     let dir = tempfile::tempdir().unwrap();
-    let (engine, table_bytes) = (open_with_memory(dir.path(), 64 * MIB), 64 << 10);
+    let engine = open_with_memory(dir.path(), 64 * MIB);
+    let table_bytes = 64 << 10;
     let pacer = CompactionPacer::new(engine.store.budget.clone());
     let mut rng = StdRng::seed_from_u64(1);
     (0..4000).for_each(|key| write(&engine, Space::Objects, [key], Some(&rng.random::<[u8; 500]>())));

@@ -37,7 +37,8 @@ impl TtlWrite {
         object.newest_command().and_then(TtlWrite::of_string)
     }
 
-    /// The stored form, which changes no value: a counter's total of zero. Unlike a counter's own entries, it has a key.
+    /// The stored form, which changes no value: a counter's total of zero. Unlike a counter's own entries, it has a
+    /// key.
     pub fn to_element(self) -> Element {
         let mut key = vec![self.data_type.code()];
         put_number(&mut key, self.expires_ms.map_or(0, |at| at.saturating_add(1)));

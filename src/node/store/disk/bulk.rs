@@ -75,7 +75,8 @@ mod tests {
     use super::*;
 
     fn queue(changes: u16, is_cancelled: &Arc<AtomicBool>) -> BulkQueue {
-        let (mut queue, mut batch) = (BulkQueue::new(false), Batch::default());
+        let mut queue = BulkQueue::new(false);
+        let mut batch = Batch::default();
         (0..changes).for_each(|number| batch.remove(Space::Meta, number.to_be_bytes().to_vec()));
         queue.push(DiskJob::new(Completion::Task(oneshot::channel().0), batch), is_cancelled.clone());
         queue

@@ -133,7 +133,8 @@ impl Execution {
         let write = (state.is_changed() || matches!(base.confirmation, Confirmation::Rewrite)).then(|| {
             let (writer, expires_ms) =
                 (state.environment().and_then(|environment| environment.writer), state.expires_ms());
-            let (is_mergeable, wakes) = (state.is_mergeable(), state.kind_to_wake());
+            let is_mergeable = state.is_mergeable();
+            let wakes = state.kind_to_wake();
             let (operation, counter) = state.into_write(now_ms);
             NewValue { operation, counter, writer, expires_ms, is_mergeable, wakes }
         });

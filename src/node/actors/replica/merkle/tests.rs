@@ -127,7 +127,8 @@ impl Model {
 
     /// Returns the number of trees that a crash would leave.
     fn check_recovery(&self) -> usize {
-        let (recovered, scanned) = (Recovered::read(&self.engine, START).unwrap().trees, self.scanned());
+        let recovered = Recovered::read(&self.engine, START).unwrap().trees;
+        let scanned = self.scanned();
         recovered.iter().for_each(|(partition, tree)| assert_eq!(*tree, scanned[partition]));
         recovered.len()
     }
