@@ -66,7 +66,9 @@ async fn a_cluster_with_a_dead_node_looks_unhealthy() {
         until_true("the check agrees", async || servers[0].curl("", &http, "/health/cluster").ends_with(status)).await;
         servers[2].process = None;
     }
-    assert_contains(&servers[0].curl("", &http, "/health/cluster"), &["node 3 does not answer"]);
+    // The verdict on the other nodes is cached, so the lost link may show first.
+    let names_the_node = async || servers[0].curl("", &http, "/health/cluster").contains("node 3 does not answer");
+    until_true("the check names the dead node", names_the_node).await;
 }
 
 #[tokio::test]
