@@ -8,8 +8,8 @@ use kv_core::key::Key;
 use kv_core::ring::{Ring, Slice};
 use kv_wire::change::{ChangeAnswer, ChangeRequest};
 use kv_wire::report::{
-    ClusterReport, Finding, Inspect, Inspection, LocateReport, NookeeperReport, ParticipantReport, ServiceReport,
-    StatusReport, StoreFate,
+    ClusterReport, Finding, FlatStats, Inspect, Inspection, LocateReport, NookeeperReport, ParticipantReport,
+    ServiceReport, StatusReport, StoreFate,
 };
 
 use crate::wait::until_true;
@@ -59,7 +59,9 @@ pub fn fates(report: &ClusterReport, of: u32) -> Vec<(StoreId, StoreFate)> {
 
 pub async fn counter(client: &Client, id: u32, name: &str) -> u64 {
     match client.inspect(NodeId(id), Inspect::Stats).await.unwrap() {
-        Inspection::Stats(stats) => stats.counters.iter().find(|(counter, _)| counter == name).unwrap().1,
+        Inspection::Stats(stats) => {
+            FlatStats::from(stats).counters.iter().find(|(counter, _)| counter == name).unwrap().1
+        }
         other => panic!("{other:?}"),
     }
 }
