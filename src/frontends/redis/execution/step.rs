@@ -55,14 +55,6 @@ impl KeyCall {
         }
         result
     }
-
-    pub fn arguments(&self) -> &[Bytes] {
-        &self.arguments
-    }
-
-    pub fn to_wire(&self) -> Vec<Bytes> {
-        std::iter::once(self.command.name.into()).chain(self.arguments.iter().cloned()).collect()
-    }
 }
 
 impl KeyStep {
@@ -80,7 +72,9 @@ impl KeyStep {
 
     pub fn to_wire(&self) -> WireStep {
         match self {
-            KeyStep::Command(call) => WireStep::Command(call.to_wire()),
+            KeyStep::Command(KeyCall { command, arguments }) => {
+                WireStep::Command(std::iter::once(command.name.into()).chain(arguments.iter().cloned()).collect())
+            }
             KeyStep::Script(call, None) => WireStep::Script(ScriptCall::clone(call)),
             KeyStep::Script(call, Some(inputs)) => WireStep::ScriptWithInputs(ScriptCall::clone(call), inputs.clone()),
         }

@@ -18,7 +18,7 @@ use kv_resp::Reply;
 use super::interpreter::evaluate;
 use crate::error::{CommandError, CommandResult};
 use crate::execution::script_inputs::with_inputs;
-use crate::execution::step::{KeyCall, KeyStep};
+use crate::execution::step::KeyStep;
 use crate::semantics::{Entry, Primitive, Record, Value};
 use crate::store::program::{Program, ProgramMode};
 use crate::store::{Client, Snapshot, only_reply, unexpected_answer};
@@ -27,15 +27,6 @@ use crate::table::Access;
 /// Steps on a string that touch at most this many bytes, and have at most this many arguments each, are not metered.
 const LIGHT_WORK_BYTES: usize = 256 << 10;
 const LIGHT_ARGUMENTS_MAX: usize = 64;
-
-/// Commands that neither create a collection nor need their key's name, sorted. Nodes of every release run these, so
-/// the list never grows.
-#[rustfmt::skip]
-const STRING_COMMANDS: &[&str] = &[
-    "append", "bitcount", "decr", "decrby", "delex", "expire", "expireat", "expiretime", "get", "getbit", "getdel",
-    "getex", "getrange", "getset", "incr", "incrby", "incrbyfloat", "persist", "pexpire", "pexpireat", "pexpiretime",
-    "psetex", "pttl", "set", "setbit", "setex", "setnx", "setrange", "strlen", "substr", "ttl", "type",
-];
 
 /// Returns a reply for each step that ran.
 pub async fn run(
@@ -73,7 +64,7 @@ pub async fn run(
 }
 
 fn is_light(step: &KeyStep) -> bool {
-    let has_few_arguments = matches!(step, KeyStep::Command(call) if call.arguments().len() <= LIGHT_ARGUMENTS_MAX);
+    let has_few_arguments = matches!(step, KeyStep::Command(call) if call.arguments.len() <= LIGHT_ARGUMENTS_MAX);
     has_few_arguments && step.weight() <= LIGHT_WORK_BYTES
 }
 
@@ -210,24 +201,11 @@ async fn send_program(
     mode: ProgramMode,
     condition: &Condition,
 ) -> Result<Option<Vec<Reply>>, Failure> {
-    let commands = steps.iter().map(|step| string_command(step));
-    let are_string_commands = commands.clone().all(|call| call.is_some());
-    let is_batch = mode == ProgramMode::Prefix && steps.len() > 1;
-    let program = if client.merges(key) && *condition == Condition::Always && steps.iter().all(|s| s.is_mergeable()) {
-        to_program(key, steps, mode).into_mergeable()
-    } else if are_string_commands && !is_batch {
-        Program::Commands(commands.flatten().map(KeyCall::to_wire).collect())
-    } else {
-        to_program(key, steps, mode)
-    };
-    client.run(key, condition, program).await
+    let program = to_program(key, steps, mode);
+    let merges = client.merges(key) && *condition == Condition::Always && steps.iter().all(|step| step.is_mergeable());
+    client.run(key, condition, if merges { program.into_mergeable() } else { program }).await
 }
 
 fn to_program(key: &Key, steps: &[&KeyStep], mode: ProgramMode) -> Program {
     Program::Steps { key: key.name.clone(), mode, steps: steps.iter().map(|step| step.to_wire()).collect() }
-}
-
-fn string_command(step: &KeyStep) -> Option<&KeyCall> {
-    let KeyStep::Command(call) = step else { return None };
-    STRING_COMMANDS.binary_search(&call.command.name).is_ok().then_some(call)
 }
