@@ -78,7 +78,7 @@ async fn write_string(client: &Client, key: &Key, value: &Value, existing: Exist
     // The TTL of `Change::Put` is relative and drifts in transit. `SET` keeps the exact time, but not the metadata.
     if let (Some(at), None) = (expires_ms, metadata) {
         let set = Program::Commands(vec![vec!["set".into(), bytes.clone(), "pxat".into(), at.to_string().into()]]);
-        return Ok(client.edit(key, &Condition::Absent, &set.to_change()?).await?.done);
+        return Ok(client.edit(key, &Condition::Absent, &set.to_change()).await?.done);
     }
     let lifetime = expires_ms.map_or(Lifetime::Unlimited, |at| Lifetime::Ms(at.saturating_sub(client.now_ms())));
     let put = Change::Put { value: bytes.clone(), metadata: metadata.clone(), lifetime };

@@ -72,7 +72,7 @@ impl Client {
         let merges = self.merges(key) || values.iter().any(is_mergeable);
         // If this node has answered the read, a write has replaced the pages since, probably on all replicas.
         if !replicas.contains(&node.config.node.id) {
-            let program = self.encode(program.clone()).await?;
+            let program = self.encode(program.clone()).await;
             match node.query(self.channel.arbiter, key.clone(), values, &replicas, program).await {
                 Err(failure) if PageError::of(&failure).is_some() => {}
                 result => return self.decode(result?).await,
@@ -121,21 +121,21 @@ impl Client {
     }
 
     async fn run_with(&self, right: Right, key: &Key, program: Program) -> Result<Vec<Reply>, Failure> {
-        let change = Change::Run { program: self.encode(program).await? };
+        let change = Change::Run { program: self.encode(program).await };
         let edited = self.edit_via(RequestOrder::OrderedWith(right), key, &Condition::Always, &change).await?;
         self.decode(edited.before.ok_or_else(unexpected_answer)?).await
     }
 
     /// Returns `None` if `condition` does not hold.
     pub async fn run(&self, key: &Key, condition: &Condition, program: Program) -> Result<Option<Vec<Reply>>, Failure> {
-        let change = Change::Run { program: self.encode(program).await? };
+        let change = Change::Run { program: self.encode(program).await };
         match self.edit(key, condition, &change).await?.before {
             Some(replies) => self.decode(replies).await.map(Some),
             None => Ok(None),
         }
     }
 
-    async fn encode(&self, program: Program) -> Result<Bytes, Failure> {
+    async fn encode(&self, program: Program) -> Bytes {
         self.workers().compute(program.encoding_cost(), move || program.encode()).await
     }
 

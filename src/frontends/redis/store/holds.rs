@@ -48,7 +48,7 @@ impl Client {
     }
 
     async fn change_hold(&self, key: &Key) -> Result<(), Failure> {
-        let nothing = Program::Commands(vec![]).to_change()?;
+        let nothing = Program::Commands(vec![]).to_change();
         self.edit_via(RequestOrder::OrderedWith(Right::Write), key, &Condition::Always, &nothing).await.map(drop)
     }
 

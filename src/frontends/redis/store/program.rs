@@ -81,21 +81,17 @@ impl Program {
         }
     }
 
-    pub fn to_change(&self) -> Result<Change, Failure> {
-        Ok(Change::Run { program: self.encode()? })
+    pub fn to_change(&self) -> Change {
+        Change::Run { program: self.encode() }
     }
 
-    pub fn encode(&self) -> Result<Bytes, Failure> {
-        Ok(msgpack::encode(self).into())
+    pub fn encode(&self) -> Bytes {
+        msgpack::encode(self).into()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Program, Failure> {
         msgpack::decode(bytes).map_err(malformed)
     }
-}
-
-pub fn encode_replies(replies: &[Reply]) -> Result<Bytes, Failure> {
-    Ok(msgpack::encode(replies).into())
 }
 
 pub fn decode_replies(bytes: &[u8]) -> Result<Vec<Reply>, Failure> {
@@ -124,7 +120,7 @@ mod tests {
             (steps.clone(), ProgramKind::Exclusive),
             (steps.into_mergeable(), ProgramKind::Mergeable),
         ] {
-            let change = program.to_change().unwrap();
+            let change = program.to_change();
             let edit = Edit { condition: Condition::Always, change, fetch: false, on_siblings: OnSiblings::Error };
             assert_eq!(program_kind(&Operation::Edit { key: Key::bare("k"), edit }), Some(expected), "{program:?}");
         }

@@ -262,7 +262,7 @@ fn a_command_on_one_key_ends_within_its_limit_in_an_ordinary_bucket() {
         let Decomposed::One(key, call) = decompose(call(line, arguments())).unwrap() else { continue };
         let mut state = bucket.state(&key);
         let steps = vec![KeyStep::Command(call).to_wire()];
-        let program = Program::Steps { key, mode: ProgramMode::Atomic, steps }.encode().unwrap();
+        let program = Program::Steps { key, mode: ProgramMode::Atomic, steps }.encode();
         timings.measure(line, arguments(), || {
             let end = cpu_time() + TIME_MAX;
             let limit = TimeLimit::start(move || cpu_time() > end);

@@ -4,13 +4,14 @@
 use bytes::Bytes;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::containment::{self, contain};
+use kv_core::msgpack;
 use kv_core::request::{Failure, KeyState, Setting, time_limit};
 use kv_resp::Reply;
 
 use super::key_script::Scripts;
 use crate::execution::step::KeyStep;
 use crate::semantics::Entry;
-use crate::store::program::{Program, ProgramMode, WireStep, encode_replies};
+use crate::store::program::{Program, ProgramMode, WireStep};
 
 /// Bytes that an atomic program may scan or copy: some tens of milliseconds.
 const WORK_BYTES_MAX: usize = 256 << 20;
@@ -43,7 +44,7 @@ fn run_program(program: &Bytes, state: &mut KeyState, setting: &Setting) -> Resu
     };
     let mut entry = Entry::from_state(&key, state, *setting)?;
     let replies = evaluate(steps.iter(), &mut entry, mode, reply_bytes_max)?;
-    let encoded = encode_replies(&replies)?;
+    let encoded = msgpack::encode(&replies).into();
     if !matches!(replies[..], [Reply::Incomplete(_)]) {
         allowance::conclude(|| entry.commit(state)).map_err(|_| time_limit())??;
     }
@@ -142,7 +143,7 @@ mod tests {
     fn run_at(now_ms: u64, state: &mut KeyState, lines: &str) -> String {
         let limits = Limits { object_bytes_max: 4000, ..Limits::default() };
         let setting = Setting { limits: &limits, now_ms, on_siblings: OnSiblings::Error };
-        let program = Program::Commands(lines.split(';').map(split).collect()).encode().unwrap();
+        let program = Program::Commands(lines.split(';').map(split).collect()).encode();
         let mut out = bytes::BytesMut::new();
         let replies = decode_replies(&interpret(&program, state, &setting).unwrap()).unwrap();
         Reply::Array(replies).encode(Protocol::Resp2, &mut out);
@@ -182,7 +183,7 @@ mod tests {
         assert_eq!(run_at(1000, state, "xadd 1 f v; xgroup|create g 0; xnack g FAIL IDS 1 1 FORCE"), "1-0 +OK :1");
         let setting = Setting { limits: &Limits::default(), now_ms: 1000, on_siblings: OnSiblings::Error };
         let program = Program::Commands(vec![vec!["xgroup|delconsumer".into(), "g".into(), Bytes::new()]]);
-        let replies = interpret(&program.encode().unwrap(), state, &setting).unwrap();
+        let replies = interpret(&program.encode(), state, &setting).unwrap();
         assert_eq!(decode_replies(&replies), Ok(vec![Reply::Integer(0)]));
         assert_eq!(run_at(1000, state, "xack g 1"), ":1");
     }
@@ -193,7 +194,7 @@ mod tests {
         let contents = Contents::List(vec!["element".into(); 1000]).encode();
         let restore = Program::Commands(vec![vec!["kv.restore".into(), contents, "0".into(), "NX".into()]]);
         let mut state = state_of(vec![]);
-        interpret(&restore.encode().unwrap(), &mut state, &setting).unwrap();
+        interpret(&restore.encode(), &mut state, &setting).unwrap();
         let Operation::Put { value: bytes, metadata, .. } = state.write(0) else { panic!("nothing was restored") };
         let mut state = state_of(vec![Value { bytes, metadata, written_ms: 0, expires_ms: None }]);
         let source = "redis.pcall('lpop', KEYS[1]) return redis.call('del', KEYS[1])".into();
@@ -201,7 +202,7 @@ mod tests {
         let steps =
             vec![WireStep::Script(ScriptCall { script, protocol: Protocol::Resp2, seed: 0, is_bucket_full: false })];
         let program = Program::Steps { key: "k".into(), mode: ProgramMode::Atomic, steps };
-        let failure = interpret(&program.encode().unwrap(), &mut state, &setting).unwrap_err();
+        let failure = interpret(&program.encode(), &mut state, &setting).unwrap_err();
         assert_eq!((PageError::of(&failure), state.is_changed()), (Some(PageError::Missing), false));
     }
 
