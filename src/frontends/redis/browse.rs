@@ -1,9 +1,5 @@
 //! Single-key commands and searches for the web console, in any bucket and without a connection.
 
-use std::future::poll_fn;
-use std::pin::pin;
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
 use kv_core::access::{Need, Right};
 use kv_core::containment::contain_future;
@@ -19,7 +15,7 @@ use crate::error::CommandError;
 use crate::execution::{DataPath, KeyStep, adds_data};
 use crate::store::group::decode_reply;
 use crate::store::program::{Script, ScriptCall, WireStep};
-use crate::store::{Channel, Client, Shared, unexpected_answer};
+use crate::store::{Client, unexpected_answer};
 
 /// A reply as RESP2 has it. Numbers are text, and a null is an empty array.
 #[derive(PartialEq, Eq, Debug)]
@@ -67,25 +63,8 @@ pub struct KeyClient {
 
 impl KeyClient {
     pub fn new(node: &NodeHandle, caller: &Caller, arbiter: usize, key: Key, options: Options) -> KeyClient {
-        let channel = Arc::new(Channel::new(
-            node.clone(),
-            Arc::new(Shared::new(&node.config.node.limits, Default::default())),
-            arbiter,
-        ));
-        let (caller, bucket) = (caller.clone(), key.bucket.clone());
-        KeyClient {
-            client: Client {
-                channel,
-                caller,
-                bucket,
-                options,
-                hold: None,
-                is_watching: false,
-                no_touch: true,
-                tracker: None,
-            },
-            key,
-        }
+        let client = Client::detached(node, caller, arbiter, key.bucket.clone(), options);
+        KeyClient { client: Client { no_touch: true, ..client }, key }
     }
 
     /// `arguments` follow the key. A subcommand is named like `xinfo|groups`.
@@ -135,12 +114,7 @@ impl KeyClient {
         // The leader could check the console's scripts only against key prefixes, and not against other patterns.
         let client = &Client { caller: client.caller.for_authorized_command(), ..client.clone() };
         let words = before.map(Bytes::from).chain([key.name.clone()]).chain(after.iter().cloned());
-        let mut request = pin!(DataPath::of(client).run_alone(client, key, &step, words));
-        let replies = poll_fn(|cx| {
-            let result = request.as_mut().poll(cx);
-            client.channel.flush();
-            result
-        });
+        let replies = client.channel.flushing(DataPath::of(client).run_alone(client, key, &step, words));
         let reply = replies.await?.pop().ok_or_else(unexpected_answer)?;
         client.workers().compute(reply.weight(), move || Response::of(&reply)).await
     }

@@ -60,17 +60,8 @@ impl Session {
             other => (anonymous, other.and_then(Result::err)),
         };
         let rng = SmallRng::from_rng(&mut channel.node.env.rng(id, Purpose::Pick));
-        let client = Client {
-            bucket: bucket_of(&channel.node, 0),
-            channel,
-            caller,
-            options: Options::default(),
-            hold: None,
-            is_watching: false,
-            no_touch: false,
-            tracker: None,
-        };
-        Session { id, rng, certificate_error, ..Session::of(client) }
+        let bucket = bucket_of(&channel.node, 0);
+        Session { id, rng, certificate_error, ..Session::of(Client::new(channel, caller, bucket)) }
     }
 
     /// A session without a connection's other settings, for the commands that run on behalf of a script.

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
@@ -299,6 +300,17 @@ impl Channel {
             }
         );
         slot
+    }
+
+    /// Runs `future` without a connection, and submits the requests that it makes.
+    pub async fn flushing<T>(&self, future: impl Future<Output = T>) -> T {
+        let mut future = pin!(future);
+        poll_fn(|cx| {
+            let result = future.as_mut().poll(cx);
+            self.flush();
+            result
+        })
+        .await
     }
 
     /// Submits the pending requests as one batch. The connection calls this whenever it has polled its commands.

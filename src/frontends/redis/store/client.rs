@@ -19,7 +19,7 @@ use kv_transactions::state::tracking::Tracker;
 use kv_wire::list::ListRequest;
 use kv_wire::peer::Hold;
 
-use super::channel::{Channel, RequestOrder, Retries};
+use super::channel::{Channel, RequestOrder, Retries, Shared};
 use super::functions::Catalog;
 use crate::error::CommandResult;
 
@@ -89,6 +89,18 @@ pub fn unexpected_answer() -> Failure {
 }
 
 impl Client {
+    pub fn new(channel: Arc<Channel>, caller: Caller, bucket: Bytes) -> Client {
+        let options = Options::default();
+        Client { channel, caller, bucket, options, hold: None, tracker: None, is_watching: false, no_touch: false }
+    }
+
+    /// For another API. No connection submits its requests, so they need [`Channel::flushing`].
+    pub fn detached(node: &NodeHandle, caller: &Caller, arbiter: usize, bucket: Bytes, options: Options) -> Client {
+        let shared = Arc::new(Shared::new(&node.config.node.limits, Default::default()));
+        let channel = Arc::new(Channel::new(node.clone(), shared, arbiter));
+        Client { options, ..Client::new(channel, caller.clone(), bucket) }
+    }
+
     pub fn node(&self) -> &NodeHandle {
         &self.channel.node
     }

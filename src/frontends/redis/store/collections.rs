@@ -1,9 +1,5 @@
 //! Requests for collections. A read returns only a collection's root, so commands have to run where its pages are.
 
-use std::future::poll_fn;
-use std::pin::pin;
-use std::sync::Arc;
-
 use bytes::Bytes;
 use kv_core::access::Right;
 use kv_core::collection::{AnyContents, PageError, WRONG_TYPE, is_marker, merge};
@@ -14,7 +10,7 @@ use kv_node::clients::access::Caller;
 use kv_resp::Reply;
 use kv_wire::boxed;
 
-use super::channel::{Channel, RequestOrder, Shared};
+use super::channel::RequestOrder;
 use super::client::{Client, Snapshot, unexpected_answer};
 use super::program::{Program, ProgramMode, WireStep, decode_replies};
 use crate::error::{CommandError, CommandResult};
@@ -35,24 +31,8 @@ pub(crate) async fn read_collection(
     key: Key,
     options: Options,
 ) -> Result<Option<(AnyContents, Option<u64>)>, Failure> {
-    let shared = Arc::new(Shared::new(&node.config.node.limits, Default::default()));
-    let channel = Arc::new(Channel::new(node.clone(), shared, arbiter));
-    let client = Client {
-        channel,
-        caller: caller.clone(),
-        bucket: key.bucket.clone(),
-        options,
-        hold: None,
-        is_watching: false,
-        no_touch: false,
-        tracker: None,
-    };
-    let mut read = pin!(async { client.dump(&key, client.get(&key).await?).await });
-    let dump = poll_fn(|cx| {
-        let result = read.as_mut().poll(cx);
-        client.channel.flush();
-        result
-    });
+    let client = Client::detached(node, caller, arbiter, key.bucket.clone(), options);
+    let dump = client.channel.flushing(async { client.dump(&key, client.get(&key).await?).await });
     let Some(Dump { contents, expires_ms }) = dump.await? else { return Ok(None) };
     let contents = client.workers().compute(contents.len(), move || AnyContents::decode(&contents)).await;
     Ok(Some((contents.map_err(|_| unexpected_answer())?, expires_ms)))
