@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kv_core::bucket::PropertyChanges;
 use kv_core::glob::Pattern;
 use kv_core::key::DEFAULT_BUCKET;
@@ -21,7 +21,7 @@ use super::{acl, latency, memory, persistence, replication};
 use crate::arguments::{Arguments, check_pattern_length, weight};
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
 use crate::session::Session;
-use crate::store::group::{StepKind, put_words};
+use crate::store::group::{StepKind, encode_words};
 use crate::store::memory::databases_in_use;
 use crate::store::{Client, bucket_of};
 
@@ -224,10 +224,9 @@ pub async fn follow_bucket_change(node: &NodeHandle, request: &TreeRequest) -> R
 
 /// Sets `notify-keyspace-events` of a transactional database without a client.
 async fn set_notifications(node: &NodeHandle, database: u32, filter: EventFilter) -> Result<(), Failure> {
-    let mut step = BytesMut::new();
-    put_words(&mut step, StepKind::EventFilter, Protocol::Resp2, &[filter.to_string().into()]);
+    let step = encode_words(StepKind::EventFilter, Protocol::Resp2, &[filter.to_string().into()]);
     for group in Transactions::of(node)?.shards(&bucket_of(node, database))? {
-        let request = LeaderRequest::new(Language::Redis, Bytes::new(), step.clone().freeze());
+        let request = LeaderRequest::new(Language::Redis, Bytes::new(), step.clone());
         let options = &Options::default();
         group
             .slot()
@@ -241,11 +240,5 @@ async fn event_filter(client: &Client) -> CommandResult<Bytes> {
     if !client.is_transactional() {
         return Ok(Bytes::new());
     }
-    let mut step = BytesMut::new();
-    put_words(&mut step, StepKind::EventFilter, Protocol::Resp2, &[]);
-    let submit = async || {
-        let shards = Vec::from_iter(client.shards());
-        Ok(client.submit(shards[0], step.clone(), Kind::Read, None).await?.replies.next().unwrap_or_default())
-    };
-    client.repeat_after_resharding(submit).await
+    client.submit_to_first(encode_words(StepKind::EventFilter, Protocol::Resp2, &[]), Kind::Read).await
 }

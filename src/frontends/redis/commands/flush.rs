@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::future::join_all;
 use kv_core::access::{Need, Right};
 use kv_core::listing::Cursor;
@@ -26,7 +26,7 @@ use super::task::{Scope, Task};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
-use crate::store::group::{StepKind, put_words};
+use crate::store::group::{StepKind, encode_words};
 use crate::store::program::malformed;
 use crate::store::{Client, bucket_of};
 
@@ -116,12 +116,11 @@ fn flush(arguments: &mut Arguments, session: &Session, databases: Range<u32>) ->
 }
 
 async fn flush_shards(client: &Client, command: &FlushCommand) -> Result<(), Failure> {
-    let mut step = BytesMut::new();
-    if client.node().redis.gate.allows(Feature::Version10) {
-        put_words(&mut step, StepKind::Flush, Protocol::Resp2, &[msgpack::encode(command).into()]);
+    let step = if client.node().redis.gate.allows(Feature::Version10) {
+        encode_words(StepKind::Flush, Protocol::Resp2, &[msgpack::encode(command).into()])
     } else {
-        put_words(&mut step, StepKind::Command, Protocol::Resp2, &["flushdb".into()]);
-    }
+        encode_words(StepKind::Command, Protocol::Resp2, &["flushdb".into()])
+    };
     let mut shards = Vec::from_iter(client.shards());
     while !shards.is_empty() {
         let flush = async |shard| (shard, client.submit(shard, step.clone(), Kind::Write, None).await);

@@ -1,7 +1,7 @@
 //! `MOVE` and `COPY` from a transactional database to another database. [`kv_transactions::transfers`] explains the
 //! steps. This file has the origin's side, and the two steps with which a leader reads and writes the value.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_core::key::Key;
 use kv_core::msgpack;
@@ -20,7 +20,7 @@ use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::Record;
 use crate::semantics::transfer::{Dump, dump, restore, restore_arguments};
-use crate::store::group::{StepKind, decode_reply, put_words};
+use crate::store::group::{StepKind, decode_reply, encode_words};
 use crate::store::program::malformed;
 use crate::store::{Client, Retries, unexpected_answer};
 
@@ -146,16 +146,9 @@ where
 {
     let client = Client { bucket: key.bucket.clone(), ..client.clone() };
     let cost = if let TransferStep::Deliver { value, .. } = &step { value.bytes() / BYTES_PER_WORK_UNIT } else { 0 };
-    let encode = move || {
-        let mut steps = BytesMut::new();
-        put_words(&mut steps, StepKind::Transfer, Protocol::Resp2, &[msgpack::encode(&step).into()]);
-        steps.freeze()
-    };
+    let encode = move || encode_words(StepKind::Transfer, Protocol::Resp2, &[msgpack::encode(&step).into()]);
     let steps = client.workers().compute(cost, encode).await;
-    let send = async || {
-        let shard = client.shard_of_key(&key.name);
-        Ok(client.submit_mixed(shard, steps.clone(), Kind::Write, std::iter::once(false), None).await?)
-    };
+    let send = async || Ok(client.submit(client.shard_of_key(&key.name), steps.clone(), Kind::Write, None).await?);
     let mut answer = client.repeat_after_resharding(send).await?;
     match answer.replies.next().and_then(|mut reply| decode_reply(&mut reply)) {
         Some(Reply::Bulk(encoded)) => {

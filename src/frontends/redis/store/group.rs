@@ -21,7 +21,7 @@ use kv_transactions::state::{Language, LeaderRequest};
 use kv_transactions::{Interrupt, LeaderReplies, Submission, Transactions};
 
 use super::budget::abandoned;
-use super::client::{Client, bucket_of};
+use super::client::{Client, bucket_of, unexpected_answer};
 use super::denials;
 use crate::error::{CommandError, CommandResult, needs_one_order};
 
@@ -59,6 +59,13 @@ pub fn put_step(out: &mut BytesMut, kind: StepKind, protocol: Protocol, put_stri
 
 pub fn put_words(out: &mut BytesMut, kind: StepKind, protocol: Protocol, words: &[Bytes]) {
     put_step(out, kind, protocol, |out| words.iter().for_each(|word| strings::put(out, word)));
+}
+
+/// Like [`put_words`], for a request of one step.
+pub fn encode_words(kind: StepKind, protocol: Protocol, words: &[Bytes]) -> Bytes {
+    let mut step = BytesMut::new();
+    put_words(&mut step, kind, protocol, words);
+    step.freeze()
 }
 
 pub fn parse_step(mut step: Bytes) -> Option<(StepKind, Protocol, Strings)> {
@@ -171,6 +178,15 @@ impl Client {
         }
     }
 
+    /// Returns the reply to one step, whichever shard is the first by then.
+    pub async fn submit_to_first(&self, step: Bytes, kind: Kind) -> CommandResult<Bytes> {
+        let submit = async || {
+            let first = self.shards().next().ok_or_else(unexpected_answer)?;
+            Ok(self.submit(first, step.clone(), kind, None).await?.replies.next().ok_or_else(unexpected_answer)?)
+        };
+        self.repeat_after_resharding(submit).await
+    }
+
     /// Repeats a read until the bucket has had the same shards throughout.
     pub async fn read_in_same_shards<T>(&self, mut read: impl AsyncFnMut() -> T) -> T {
         loop {
@@ -207,11 +223,11 @@ impl Client {
     pub fn submit(
         &self,
         shard: Shard,
-        steps: BytesMut,
+        steps: Bytes,
         kind: Kind,
         interrupt: Option<Interrupt<'_>>,
     ) -> impl Future<Output = Result<LeaderReplies, Failure>> {
-        self.submit_mixed(shard, steps.freeze(), kind, std::iter::repeat(kind == Kind::Read), interrupt)
+        self.submit_mixed(shard, steps, kind, std::iter::repeat(kind == Kind::Read), interrupt)
     }
 
     /// Like [`Client::submit`]. For the statistics, `reads` says of each step whether it only reads.

@@ -1,6 +1,6 @@
 //! Creates, alters, lists and drops indexes and their aliases.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::future::join_all;
 use kv_core::access::Need;
 use kv_core::request::Kind;
@@ -17,7 +17,7 @@ use crate::commands::atomic::Database;
 use crate::commands::{Scope, Task};
 use crate::error::{CommandError, CommandResult, needs_one_order};
 use crate::session::Session;
-use crate::store::group::{StepKind, decode_reply, put_words};
+use crate::store::group::{StepKind, decode_reply, encode_words};
 use crate::store::{Client, denials, unexpected_answer};
 
 /// Also returns the name of the index whose documents must be deleted first.
@@ -136,10 +136,9 @@ pub fn alter(arguments: &mut Arguments, session: &Session) -> CommandResult<Task
     client.caller.may(Need::Listing(&client.bucket, b""))?;
     let words = [&[arguments.command().into()], arguments.rest()].concat();
     parts::first_shard(&client).ok_or_else(|| no_index("ft.alter", &words[1]))?;
-    let mut step = BytesMut::new();
-    put_words(&mut step, StepKind::Command, session.protocol, &words);
+    let step = encode_words(StepKind::Command, session.protocol, &words);
     Ok(Task::new(Scope::AllKeys, async move {
-        let mut reply = submit_to_first(&client, step, Kind::Write).await?;
+        let mut reply = client.submit_to_first(step, Kind::Write).await?;
         if let Reply::Error(message) = decode_reply(&mut reply).ok_or_else(unexpected_answer)? {
             return Err(CommandError::Coded(message));
         }
@@ -164,22 +163,13 @@ pub fn alter_in_shard(arguments: &mut Arguments, database: &mut Database) -> Com
 
 pub fn list(_: &mut Arguments, session: &Session) -> CommandResult<Task> {
     let client = session.client.clone();
-    let mut step = BytesMut::new();
-    put_words(&mut step, StepKind::Command, session.protocol, &["ft._list".into()]);
+    let step = encode_words(StepKind::Command, session.protocol, &["ft._list".into()]);
     Ok(Task::new(Scope::AllKeys, async move {
         if parts::first_shard(&client).is_none() {
             return Ok(Reply::Set(vec![]));
         }
-        submit_to_first(&client, step, Kind::Read).await.map(Reply::Encoded)
+        client.submit_to_first(step, Kind::Read).await.map(Reply::Encoded)
     }))
-}
-
-async fn submit_to_first(client: &Client, step: BytesMut, kind: Kind) -> CommandResult<Bytes> {
-    let submit = async || {
-        let first = client.shards().next().ok_or_else(unexpected_answer)?;
-        Ok(client.submit(first, step.clone(), kind, None).await?.replies.next().ok_or_else(unexpected_answer)?)
-    };
-    client.repeat_after_resharding(submit).await
 }
 
 pub fn list_in_shard(_: &mut Arguments, database: &mut Database) -> CommandResult {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kv_core::access::{Need, Right};
 use kv_core::msgpack;
 use kv_core::request::Kind;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::commands::atomic::Database;
 use crate::error::{CommandError, CommandResult, QUOTE_BYTES_MAX, quote};
-use crate::store::group::{StepKind, decode_reply, put_words};
+use crate::store::group::{StepKind, decode_reply, encode_words};
 use crate::store::{Client, unexpected_answer};
 
 /// Takes the place of a query's command. The index, a [`kv_search::Phase`] and the command follow, and then the
@@ -36,8 +36,7 @@ pub enum Part {
 pub type Response = Option<(u64, Result<Part, String>)>;
 
 pub async fn ask(client: &Client, shard: Shard, kind: Kind, words: &[Bytes]) -> CommandResult<Response> {
-    let mut step = BytesMut::new();
-    put_words(&mut step, StepKind::Search, Protocol::Resp2, words);
+    let step = encode_words(StepKind::Search, Protocol::Resp2, words);
     match decode_reply(&mut client.submit(shard, step, kind, None).await?.replies.next().unwrap_or_default()) {
         Some(Reply::Null) => Ok(None),
         Some(Reply::Error(message)) => Err(CommandError::Coded(message)),

@@ -3,7 +3,6 @@
 use std::future::pending;
 use std::pin::pin;
 
-use bytes::BytesMut;
 use kv_core::id::Epoch;
 use kv_core::request::{Failure, Kind};
 use kv_node::runtime::env::now;
@@ -17,7 +16,7 @@ use crate::execution::authorization::authorize;
 use crate::execution::blocked::{BlockedCall, CLOSING, RETRY_DELAY, cancelled};
 use crate::execution::slots::common_shard;
 use crate::session::Session;
-use crate::store::group::{StepKind, put_words};
+use crate::store::group::{StepKind, encode_words};
 
 /// The consecutive attempts that a shard has refused under the same ring.
 #[derive(Default)]
@@ -52,8 +51,7 @@ async fn submit(blocked: &BlockedCall<'_>, session: &mut Session) -> CommandResu
     let BlockedCall { call, deadline, is_cancelled, .. } = blocked;
     let client = session.client.clone();
     let shard = common_shard(call.keys(), &client)?;
-    let mut step = BytesMut::new();
-    put_words(&mut step, StepKind::Command, session.protocol, &call.words);
+    let step = encode_words(StepKind::Command, session.protocol, &call.words);
     let (interrupt, interrupted) = oneshot::channel();
     let mut cause = CLOSING;
     // Each check follows its subscription, so that no change of the users is missed.

@@ -70,7 +70,7 @@ pub async fn exec(
         let shard = shard_of(&calls)?;
         let mut step = BytesMut::new();
         encode(&calls, &mut step);
-        let first = client.submit(shard, step, kind, None).await?;
+        let first = client.submit(shard, step.freeze(), kind, None).await?;
         Ok(resubmit(&client, shard, kind, first, &mut calls, &encode).await?)
     };
     let replies = client.repeat_after_resharding(submit).await?;

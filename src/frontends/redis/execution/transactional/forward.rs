@@ -104,7 +104,7 @@ pub async fn resubmit(
         }
         let mut step = BytesMut::new();
         encode(calls, &mut step);
-        replies = client.submit(shard, step, kind, None).await?;
+        replies = client.submit(shard, step.freeze(), kind, None).await?;
     }
     Ok(replies)
 }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use kv_core::request::{Failure, Kind};
 use kv_core::shard::Shard;
@@ -17,7 +17,7 @@ use tokio::task::yield_now;
 use super::forwarded::Forwarded;
 use crate::error::{CommandError, CommandResult, failure_reply};
 use crate::execution::step::check_pairs;
-use crate::store::group::{StepKind, decode_reply, put_words};
+use crate::store::group::{StepKind, decode_reply, encode_words};
 use crate::store::own_slots::SlotSet;
 use crate::store::{Client, unexpected_answer};
 use crate::table::{Access, Call, Command, Gather, Handler, Join};
@@ -202,8 +202,7 @@ fn combine(replies: BTreeMap<usize, Reply>) -> Reply {
 }
 
 async fn run_part(client: &Client, Forwarded { call, shard, .. }: &Forwarded, kind: Kind) -> CommandResult {
-    let mut step = BytesMut::new();
-    put_words(&mut step, StepKind::Command, Protocol::Resp2, &call.words);
+    let step = encode_words(StepKind::Command, Protocol::Resp2, &call.words);
     let mut encoded = match client.submit(*shard, step, kind, None).await {
         Err(failure) if client.is_resharded(*shard, &failure) => {
             return run_in_children(client, call, *shard).boxed_local().await;

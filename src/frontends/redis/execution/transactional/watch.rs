@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kv_core::key::Key;
 use kv_core::msgpack;
 use kv_core::request::Kind;
@@ -13,7 +13,7 @@ use kv_transactions::state::WatchToken;
 use crate::error::CommandResult;
 use crate::execution::slots::common_shard;
 use crate::execution::watch_size::WatchSize;
-use crate::store::group::{StepKind, put_words};
+use crate::store::group::{StepKind, encode_words};
 use crate::store::{Client, unexpected_answer};
 
 #[derive(Default)]
@@ -23,8 +23,7 @@ impl WatchedTokens {
     pub async fn read(&mut self, client: &Client, names: &[Bytes], size: &mut WatchSize) -> CommandResult<()> {
         let keys = names.iter().map(|name| client.key(name.clone()));
         keys.clone().try_for_each(|key| client.limits().object.check_key(&key))?;
-        let mut step = BytesMut::new();
-        put_words(&mut step, StepKind::Watch, Protocol::Resp2, names);
+        let step = encode_words(StepKind::Watch, Protocol::Resp2, names);
         let submit =
             async || Ok(client.submit(common_shard(names.iter(), client)?, step.clone(), Kind::Read, None).await?);
         let reply = client.repeat_after_resharding(submit).await?.replies.next().unwrap_or_default();
