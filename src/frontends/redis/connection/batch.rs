@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use kv_core::key::Key;
 use kv_core::request::Failure;
-use kv_node::runtime::env::now;
 use kv_resp::Reply;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -162,7 +161,11 @@ async fn execute(jobs: &mut [QueuedCommand]) -> Vec<Reply> {
         return vec![task.reply.as_mut().await];
     }
     if jobs[0].forwarded().is_some() {
-        return Box::pin(execute_forwarded(jobs)).await;
+        let calls = jobs.iter().filter_map(|job| match &job.work {
+            Work::Forward(forwarded) => Some((forwarded, job.ticket.protocol)),
+            _ => None,
+        });
+        return Box::pin(routing::answer_some(&jobs[0].client, calls)).await;
     }
     let failure = match runner::run(
         &jobs[0].client,
@@ -180,20 +183,6 @@ async fn execute(jobs: &mut [QueuedCommand]) -> Vec<Reply> {
         return vec![];
     }
     vec![failure_reply(failure); jobs.len()]
-}
-
-async fn execute_forwarded(jobs: &[QueuedCommand]) -> Vec<Reply> {
-    let began = now();
-    let calls = jobs.iter().filter_map(|job| match &job.work {
-        Work::Forward(forwarded) => Some((forwarded, job.ticket.protocol)),
-        _ => None,
-    });
-    let failure = match routing::run_commands(&jobs[0].client, calls).await {
-        Ok(replies) if !replies.is_empty() => return replies,
-        result => result.err().unwrap_or_else(unexpected_answer),
-    };
-    let count = if forward::fails_whole_request(&failure, began, &jobs[0].client) { jobs.len() } else { 1 };
-    vec![failure_reply(failure); count]
 }
 
 /// A batch may need more than its commands do: `GET` and `SET` work without a majority, but their program does not.

@@ -96,6 +96,17 @@ pub async fn run_commands(
     }
 }
 
+/// Like [`run_commands`], but a failure becomes the reply of the calls that it concerns, so at least one is answered.
+pub async fn answer_some(client: &Client, calls: impl Iterator<Item = (&Forwarded, Protocol)> + Clone) -> Vec<Reply> {
+    let began = now();
+    let failure = match run_commands(client, calls.clone()).await {
+        Ok(replies) if !replies.is_empty() => return replies,
+        result => result.err().unwrap_or_else(unexpected_answer),
+    };
+    let count = if fails_whole_request(&failure, began, client) { calls.count() } else { 1 };
+    vec![failure_reply(failure); count]
+}
+
 /// Lets the rest of a pipeline use the subscriptions that were looked up for its first script, so that they share a
 /// commit. All these calls had arrived by then, so the counts are as current for them. Without any, it encodes nothing.
 fn encode_with_subscriptions_of<'a>(
@@ -142,16 +153,8 @@ async fn reroute(client: &Client, calls: Vec<(Forwarded, Protocol)>) -> Vec<Repl
 async fn run_all(client: &Client, calls: &[(Forwarded, Protocol)]) -> Vec<Reply> {
     let mut replies = vec![];
     while replies.len() < calls.len() {
-        let began = now();
-        let rest = &calls[replies.len()..];
-        match run_commands(client, rest.iter().map(|(forwarded, protocol)| (forwarded, *protocol))).await {
-            Ok(more) if !more.is_empty() => replies.extend(more),
-            result => {
-                let failure = result.err().unwrap_or_else(unexpected_answer);
-                let count = if fails_whole_request(&failure, began, client) { rest.len() } else { 1 };
-                replies.extend(vec![failure_reply(failure); count]);
-            }
-        }
+        let rest = calls[replies.len()..].iter().map(|(forwarded, protocol)| (forwarded, *protocol));
+        replies.extend(answer_some(client, rest).await);
     }
     replies
 }
