@@ -1,13 +1,11 @@
 //! Runs a command over several keys, all of which are the same, on that key's entry.
 
 use std::cell::RefCell;
-use std::future::{pending, ready};
-use std::time::Duration;
+use std::future::ready;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use kv_node::runtime::workers::Workers;
 
 use crate::arguments::Arguments;
 use crate::commands::multi::{Keyspace, MultiFunction};
@@ -35,20 +33,7 @@ impl Keyspace for OneKey<'_, '_> {
         ready(function(&mut Arguments::new(command, &arguments), &mut self.0.borrow_mut())).boxed_local()
     }
 
-    fn workers(&self) -> Option<&Workers> {
-        None
-    }
-
-    /// Time stands still for an entry.
-    fn sleep(&self, _: Duration) -> LocalBoxFuture<'_, ()> {
-        pending().boxed_local()
-    }
-
     fn now_ms(&self) -> u64 {
         self.0.borrow().now_ms()
-    }
-
-    fn call_id(&self) -> i64 {
-        0
     }
 }

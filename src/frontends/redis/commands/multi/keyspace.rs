@@ -28,7 +28,9 @@ pub trait Keyspace {
     }
 
     /// `None` if the command cannot wait, because it is a step of a program.
-    fn workers(&self) -> Option<&Workers>;
+    fn workers(&self) -> Option<&Workers> {
+        None
+    }
 
     /// Whether all keys are here and change together, so that an element can move without being reserved first.
     fn has_all_keys(&self) -> bool {
@@ -50,12 +52,17 @@ pub trait Keyspace {
         self.workers().is_none()
     }
 
-    fn sleep(&self, duration: Duration) -> LocalBoxFuture<'_, ()>;
+    /// Never ends if the command cannot wait.
+    fn sleep(&self, _: Duration) -> LocalBoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
 
     fn now_ms(&self) -> u64;
 
-    /// A random number that identifies the call.
-    fn call_id(&self) -> i64;
+    /// A random number that identifies the call. An atomic command needs none.
+    fn call_id(&self) -> i64 {
+        0
+    }
 }
 
 /// Runs `work`, which takes about `cost` work units, without blocking an event loop.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
-use futures_util::future::{LocalBoxFuture, pending, ready};
+use futures_util::future::{LocalBoxFuture, ready};
 use kv_core::bucket::OnSiblings;
 use kv_core::collection::merge::{Stamp, Writer};
 use kv_core::collection::{Environment, PageResult, PageSource, is_marker, patch};
@@ -17,7 +17,6 @@ use kv_core::limits::Limits;
 use kv_core::request::{KeyState, Operation, Setting, Value};
 use kv_core::shard::{Shard, SlotRange};
 use kv_core::version::{Actor, Dot};
-use kv_node::runtime::workers::Workers;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::Strings;
 use kv_transactions::state::{
@@ -250,19 +249,7 @@ impl Keyspace for Ordinary {
         ready(self.apply(name, &KeyCall::named(command.as_bytes(), arguments).unwrap())).boxed_local()
     }
 
-    fn workers(&self) -> Option<&Workers> {
-        None
-    }
-
-    fn sleep(&self, _: Duration) -> LocalBoxFuture<'_, ()> {
-        pending().boxed_local()
-    }
-
     fn now_ms(&self) -> u64 {
         self.now_ms
-    }
-
-    fn call_id(&self) -> i64 {
-        0
     }
 }

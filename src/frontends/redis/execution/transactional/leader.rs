@@ -1,16 +1,14 @@
 //! Runs the [steps](crate::store::group) of a transactional bucket on its leader.
 
 use std::cell::RefCell;
-use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
-use futures_util::future::{LocalBoxFuture, pending, ready};
+use futures_util::future::{LocalBoxFuture, ready};
 use kv_core::access::{Need, Right};
 use kv_core::database::database_number;
 use kv_core::{allowance, containment, msgpack};
 use kv_lua::{self as lua, Budget, Invocation, ReplyUse};
-use kv_node::runtime::workers::Workers;
 use kv_resp::{Protocol, Reply};
 use kv_transactions::state::strings::{self, Strings};
 use kv_transactions::state::{Abort, EventFilter, Interest, Progress, RedisSteps, Transaction, WatchToken};
@@ -419,20 +417,7 @@ impl Keyspace for WholeBucket<'_, '_> {
         self.0.borrow().settings.current_bytes_max()
     }
 
-    fn workers(&self) -> Option<&Workers> {
-        None
-    }
-
-    /// Time stands still during a transaction.
-    fn sleep(&self, _: Duration) -> LocalBoxFuture<'_, ()> {
-        pending().boxed_local()
-    }
-
     fn now_ms(&self) -> u64 {
         self.0.borrow().transaction.now_ms()
-    }
-
-    fn call_id(&self) -> i64 {
-        0
     }
 }
