@@ -14,7 +14,7 @@ use kv_core::sync::lock;
 use kv_resp::Reply;
 use kv_wire::access::{Secret, passwords_of};
 
-use super::parameter::{Change, Parameter, invalid, parse_between};
+use super::parameter::{Change, Parameter, infallible, invalid, parse_between};
 use super::task::{Scope, Task};
 use crate::arguments::{Arguments, weight};
 use crate::error::{CommandError, CommandResult};
@@ -51,10 +51,7 @@ pub const PARAMETERS: &[Parameter] = &[
 fn set_log_entries(session: &Session, value: &str) -> CommandResult<Change> {
     let capacity = parse_between(LOG_ENTRIES, value.as_bytes(), 0, CAPACITY_MAX as i64)?;
     let shared = session.client.channel.shared.clone();
-    Ok(Box::pin(async move {
-        lock(&shared.acl_log).set_capacity(capacity as usize);
-        Ok(())
-    }))
+    Ok(infallible(move || lock(&shared.acl_log).set_capacity(capacity as usize)))
 }
 
 fn set_password(session: &Session, value: &str) -> CommandResult<Change> {

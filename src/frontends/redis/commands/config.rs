@@ -15,7 +15,7 @@ use kv_transactions::state::{EventFilter, Language, LeaderRequest};
 use kv_transactions::{Submission, Transactions};
 use kv_wire::tree::{TreeFailure, TreeRequest};
 
-use super::parameter::{Change, Parameter, invalid, parse_between};
+use super::parameter::{Change, Parameter, infallible, invalid, parse_between};
 use super::task::{Scope, Task};
 use super::{acl, latency, memory, persistence, replication};
 use crate::arguments::{Arguments, check_pattern_length, weight};
@@ -181,19 +181,13 @@ fn get_slow_entries(session: &Session) -> String {
 fn set_slow_threshold(session: &Session, value: &str) -> CommandResult<Change> {
     let threshold_us = parse_between(SLOW_THRESHOLD, value.as_bytes(), -1, i64::MAX)?;
     let stats = session.node().stats.clone();
-    Ok(Box::pin(async move {
-        stats.workload.slow.set_threshold_us(threshold_us);
-        Ok(())
-    }))
+    Ok(infallible(move || stats.workload.slow.set_threshold_us(threshold_us)))
 }
 
 fn set_slow_entries(session: &Session, value: &str) -> CommandResult<Change> {
     let entries = parse_between(SLOW_ENTRIES, value.as_bytes(), 0, ENTRIES_MAX as i64)?;
     let stats = session.node().stats.clone();
-    Ok(Box::pin(async move {
-        stats.workload.slow.set_capacity(entries as usize);
-        Ok(())
-    }))
+    Ok(infallible(move || stats.workload.slow.set_capacity(entries as usize)))
 }
 
 /// Sets `notify-keyspace-events` of all transactional databases, whether they are in use or not.

@@ -23,6 +23,13 @@ impl Parameter {
     }
 }
 
+pub fn infallible(apply: impl FnOnce() + 'static) -> Change {
+    Box::pin(async move {
+        apply();
+        Ok(())
+    })
+}
+
 pub fn parse_between(name: &str, value: &[u8], min: i64, max: i64) -> CommandResult<i64> {
     match parse_integer(value) {
         Ok(number) if (min..=max).contains(&number) => Ok(number),

@@ -6,6 +6,7 @@ use kv_node::runtime::env::now;
 use kv_resp::Reply;
 use tokio::time::sleep;
 
+use super::multi::parse_timeout_ms;
 use super::task::{Scope, Task};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
@@ -17,9 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub fn pause(arguments: &mut Arguments, session: &Session) -> CommandResult<Task> {
-    let timeout_ms =
-        arguments.integer().map_err(|_| CommandError::other("timeout is not an integer or out of range"))?;
-    let timeout_ms = u64::try_from(timeout_ms).map_err(|_| CommandError::other("timeout is negative"))?;
+    let timeout = parse_timeout_ms(arguments.bytes()?)?.unwrap_or_default();
     let paused = match arguments.keyword().as_deref() {
         None | Some("ALL") => Paused::All,
         Some("WRITE") => Paused::Writes,
@@ -35,8 +34,8 @@ pub fn pause(arguments: &mut Arguments, session: &Session) -> CommandResult<Task
     let client = session.client.clone();
     Ok(Task::new(Scope::AfterKeys, async move {
         let shared = &client.channel.shared;
-        client.caller.began(&format!("client pause for {timeout_ms} ms"));
-        shared.pause.extend(now() + Duration::from_millis(timeout_ms).min(DURATION_MAX), paused);
+        client.caller.began(&format!("client pause for {} ms", timeout.as_millis()));
+        shared.pause.extend(now() + timeout.min(DURATION_MAX), paused);
         // The caller relies on the data being final. Two pauses at once must not wait for each other.
         client.channel.inbox.is_settled.send_replace(true);
         while shared.pause.delays(true).is_some() && shared.connections.has_write_in_progress() {

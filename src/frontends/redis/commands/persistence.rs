@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use kv_config::SyncPolicy;
 use kv_core::sync::lock;
 use kv_resp::Reply;
 use tokio::sync::oneshot;
 
-use super::parameter::{Change, Parameter, invalid};
+use super::parameter::{Change, Parameter, infallible, invalid};
 use super::task::{Scope, Task};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
@@ -57,14 +56,6 @@ fn parse_flag(name: &str, value: &str) -> CommandResult<bool> {
     }
 }
 
-fn change(apply: impl FnOnce() + 'static) -> Change {
-    async move {
-        apply();
-        Ok(())
-    }
-    .boxed_local()
-}
-
 fn get_fsync(session: &Session) -> String {
     match session.node().config.node.storage.sync {
         SyncPolicy::Always => "always",
@@ -77,7 +68,7 @@ fn get_fsync(session: &Session) -> String {
 fn set_aof(session: &Session, value: &str) -> CommandResult<Change> {
     let is_enabled = parse_flag("appendonly", value)?;
     let server = if is_enabled { saving_server(session) } else { server(session) }?;
-    Ok(change(move || {
+    Ok(infallible(move || {
         server.persistence.state().is_aof_enabled = is_enabled;
         if is_enabled {
             schedule(&server, true);
@@ -93,7 +84,7 @@ fn get_save_points(session: &Session) -> String {
 fn set_save_points(session: &Session, value: &str) -> CommandResult<Change> {
     let points = SavePoint::parse(value).ok_or_else(|| invalid("save", "Invalid save parameters"))?;
     let server = saving_server(session)?;
-    Ok(change(move || server.persistence.state().save_points = points))
+    Ok(infallible(move || server.persistence.state().save_points = points))
 }
 
 /// The section `Persistence` of `INFO`.

@@ -2,11 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use futures_util::FutureExt;
 use kv_node::NodeHandle;
 use kv_resp::Reply;
 
-use super::parameter::{Change, Parameter, invalid, parse_between};
+use super::parameter::{Change, Parameter, infallible, invalid, parse_between};
 use crate::arguments::Arguments;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
@@ -72,11 +71,9 @@ fn set_replicas_min(session: &Session, value: &str) -> CommandResult<Change> {
     if server.is_none() && count > 0 {
         return Err(invalid(REPLICAS_MIN, "only `kv-server redis` has it; set the bucket's w instead"));
     }
-    let change = async move {
+    Ok(infallible(move || {
         if let Some(server) = server {
             server.replicas_min.store(count, Relaxed);
         }
-        Ok(())
-    };
-    Ok(change.boxed_local())
+    }))
 }

@@ -97,17 +97,14 @@ async fn drop_with_documents(client: &Client, name: &Bytes) -> CommandResult<()>
 /// With a fingerprint and a position, this deletes some documents and returns the next position. With only the
 /// fingerprint it drops the index, and without `words` it only checks the permissions.
 pub(super) fn run_drop_step(index: &Index, words: &[Bytes], database: &mut Database) -> CommandResult<Option<Bytes>> {
-    let grants = database.grants.clone();
-    database.transaction.authorize_index(&index.schema, grants.as_ref()).map_err(|reply| database.refuse(reply))?;
+    authorize(index, database)?;
     if words.first().is_none_or(|fingerprint| *fingerprint != index.fingerprint.to_string()) {
         return Ok(None);
     }
     let mut next = words.get(1).cloned();
     if next.is_none() {
         let change = IndexChange::Drop(index.definition().name.clone());
-        database
-            .access(|transaction| transaction.change_indexes(change, grants.as_ref()))?
-            .map_err(|reply| database.refuse(reply))?;
+        change_indexes(change, database)?;
     }
     let turn_end = database.transaction.turn_end();
     while let Some(after) = next.take_if(|_| !database.transaction.has_used_turn(turn_end)) {
@@ -119,10 +116,7 @@ pub(super) fn run_drop_step(index: &Index, words: &[Bytes], database: &mut Datab
 pub fn change_in_shard(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
     let (change, emptied) = parse(arguments)?;
     let emptied = emptied.map(|name| parts::find(&name, database)).transpose()?.flatten();
-    let grants = database.grants.clone();
-    database
-        .access(|transaction| transaction.change_indexes(change, grants.as_ref()))?
-        .map_err(|reply| database.refuse(reply))?;
+    change_indexes(change, database)?;
     let mut next = Some(Bytes::new());
     while let Some((index, after)) = emptied.as_ref().zip(next) {
         next = database.access(|transaction| transaction.delete_documents(index, &after))?;
@@ -150,14 +144,11 @@ pub fn alter(arguments: &mut Arguments, session: &Session) -> CommandResult<Task
 pub fn alter_in_shard(arguments: &mut Arguments, database: &mut Database) -> CommandResult {
     let name = arguments.bytes()?;
     let index = parts::find(name, database)?.ok_or_else(|| no_index("ft.alter", name))?;
-    let grants = database.grants.clone();
     // The errors of the new definition would reveal the fields.
-    database.transaction.authorize_index(&index.schema, grants.as_ref()).map_err(|reply| database.refuse(reply))?;
+    authorize(&index, database)?;
     let mut definition = index.definition().clone();
     definition.arguments = Schema::alter(&definition.arguments, arguments.rest())?;
-    database
-        .access(|transaction| transaction.change_indexes(IndexChange::Replace(definition.clone()), grants.as_ref()))?
-        .map_err(|reply| database.refuse(reply))?;
+    change_indexes(IndexChange::Replace(definition), database)?;
     Ok(Reply::OK)
 }
 
@@ -177,4 +168,15 @@ pub fn list_in_shard(_: &mut Arguments, database: &mut Database) -> CommandResul
     let catalog = database.transaction.catalog()?;
     let visible = catalog.indexes.iter().filter(|index| parts::may_read_some(index, database));
     Ok(Reply::Set(visible.map(|index| Reply::text(&index.definition().name)).collect()))
+}
+
+fn authorize(index: &Index, database: &Database) -> CommandResult<()> {
+    let result = database.transaction.authorize_index(&index.schema, database.grants.as_ref());
+    result.map_err(|reply| database.refuse(reply))
+}
+
+fn change_indexes(change: IndexChange, database: &mut Database) -> CommandResult<()> {
+    let grants = database.grants.clone();
+    let result = database.access(|transaction| transaction.change_indexes(change, grants.as_ref()))?;
+    result.map_err(|reply| database.refuse(reply))
 }
