@@ -13,6 +13,7 @@ use crate::commands::multi::algebra::Output::{Count, Reply, Store};
 use crate::commands::multi::{algebra, moves, pops};
 use crate::semantics::events::Event;
 use crate::semantics::expiry::{EX, EXAT, PX, PXAT};
+use crate::semantics::field_expiry::expire;
 use crate::semantics::ranges::By;
 use crate::semantics::{
     elements, field_expiry, field_updates, geo, hashes, hyperloglog, json, lists, ranges, sets, sorted_sets, streams,
@@ -50,37 +51,10 @@ pub const HASHES: &[Command] = &[
     Command::new("hvals", 2, Read, "key", Key(hashes::hvals)),
     Command::new("hrandfield", -2, Read, "key [count [WITHVALUES]]", key!(elements::random, Hash)),
     Command::new("hscan", -3, Read, "key cursor [MATCH pattern] [COUNT count] [NOVALUES]", key!(elements::scan, Hash)),
-    Command::new(
-        "hexpire",
-        -6,
-        Update(Adds),
-        "key seconds [NX | XX | GT | LT] FIELDS count field [field ...]",
-        key!(field_expiry::expire, EX),
-    ),
-    Command::new(
-        "hpexpire",
-        -6,
-        Update(Adds),
-        "key ms [NX | XX | GT | LT] FIELDS count field [field ...]",
-        key!(field_expiry::expire, PX),
-    )
-    .event(Event::Named("hexpire")),
-    Command::new(
-        "hexpireat",
-        -6,
-        Update(Adds),
-        "key time [NX | XX | GT | LT] FIELDS count field [field ...]",
-        key!(field_expiry::expire, EXAT),
-    )
-    .event(Event::Named("hexpire")),
-    Command::new(
-        "hpexpireat",
-        -6,
-        Update(Adds),
-        "key time [NX | XX | GT | LT] FIELDS count field [field ...]",
-        key!(field_expiry::expire, PXAT),
-    )
-    .event(Event::Named("hexpire")),
+    field_ttl("hexpire", "key seconds [NX | XX | GT | LT] FIELDS count field [field ...]", key!(expire, EX)),
+    field_ttl("hpexpire", "key ms [NX | XX | GT | LT] FIELDS count field [field ...]", key!(expire, PX)),
+    field_ttl("hexpireat", "key time [NX | XX | GT | LT] FIELDS count field [field ...]", key!(expire, EXAT)),
+    field_ttl("hpexpireat", "key time [NX | XX | GT | LT] FIELDS count field [field ...]", key!(expire, PXAT)),
     Command::new("httl", -5, Read, FIELDS_USAGE, key!(field_expiry::ttl, EX)),
     Command::new("hpttl", -5, Read, FIELDS_USAGE, key!(field_expiry::ttl, PX)),
     Command::new("hexpiretime", -5, Read, FIELDS_USAGE, key!(field_expiry::ttl, EXAT)),
@@ -305,6 +279,10 @@ pub const INTERNAL: &[Command] = &[
     Command::new("kv.jsonset", -4, Update(Adds), "key path value [path value ...]", Key(json::updates::set_each))
         .event(Event::OfWhole),
 ];
+
+const fn field_ttl(name: &'static str, usage: &'static str, handler: Handler) -> Command {
+    Command::new(name, -6, Update(Adds), usage, handler).event(Event::Named("hexpire"))
+}
 
 const fn set_reply(name: &'static str, handler: Handler) -> Command {
     Command::new(name, -2, Read, "key [key ...]", handler).keys(1, -1, 1).note(READS_NOTE)

@@ -4,7 +4,7 @@ use super::collections::PARTIAL_NOTE;
 use super::command::Class::{Login, Read, Update, Write};
 use super::command::Growth::{Adds, AddsNothing};
 use super::command::Handler::{Container, Key, PerKey, Session, Task};
-use super::command::{Command, Flag, Gather, Join, multi};
+use super::command::{Command, Flag, Gather, Handler, Join, key, multi};
 use super::streams::subcommand;
 use crate::commands::copying::Existing;
 use crate::commands::cross_key;
@@ -23,42 +23,10 @@ pub const GENERIC: &[Command] = &[
     Command::new("pttl", 2, Read, "key", Key(|_, entry| ttl(entry, PX))).flags(&[Flag::Inspects]),
     Command::new("expiretime", 2, Read, "key", Key(|_, entry| ttl(entry, EXAT))).flags(&[Flag::Inspects]),
     Command::new("pexpiretime", 2, Read, "key", Key(|_, entry| ttl(entry, PXAT))).flags(&[Flag::Inspects]),
-    Command::new(
-        "expire",
-        -3,
-        Update(AddsNothing),
-        "key seconds [NX | XX | GT | LT]",
-        Key(|args, entry| expire(args, entry, EX)),
-    )
-    .flags(&[Flag::Merges])
-    .event(Event::Ttl),
-    Command::new(
-        "pexpire",
-        -3,
-        Update(AddsNothing),
-        "key ms [NX | XX | GT | LT]",
-        Key(|args, entry| expire(args, entry, PX)),
-    )
-    .flags(&[Flag::Merges])
-    .event(Event::Ttl),
-    Command::new(
-        "expireat",
-        -3,
-        Update(AddsNothing),
-        "key time [NX | XX | GT | LT]",
-        Key(|args, entry| expire(args, entry, EXAT)),
-    )
-    .flags(&[Flag::Merges])
-    .event(Event::Ttl),
-    Command::new(
-        "pexpireat",
-        -3,
-        Update(AddsNothing),
-        "key time [NX | XX | GT | LT]",
-        Key(|args, entry| expire(args, entry, PXAT)),
-    )
-    .flags(&[Flag::Merges])
-    .event(Event::Ttl),
+    set_ttl("expire", "key seconds [NX | XX | GT | LT]", key!(expire, EX)),
+    set_ttl("pexpire", "key ms [NX | XX | GT | LT]", key!(expire, PX)),
+    set_ttl("expireat", "key time [NX | XX | GT | LT]", key!(expire, EXAT)),
+    set_ttl("pexpireat", "key time [NX | XX | GT | LT]", key!(expire, PXAT)),
     Command::new("persist", 2, Update(AddsNothing), "key", Key(expiry::persist))
         .flags(&[Flag::Merges])
         .event(Event::Ttl),
@@ -217,3 +185,7 @@ pub const KV: &[Command] = &[
     )
     .note("Sets the quorums for this connection's later commands."),
 ];
+
+const fn set_ttl(name: &'static str, usage: &'static str, handler: Handler) -> Command {
+    Command::new(name, -3, Update(AddsNothing), usage, handler).flags(&[Flag::Merges]).event(Event::Ttl)
+}

@@ -5,7 +5,7 @@ use kv_core::access::Right;
 use super::command::Class::{Cluster, Login, Read, Update};
 use super::command::Growth::AddsNothing;
 use super::command::Handler::{self, Container, Task};
-use super::command::{Command, Control, Flag, Scripting};
+use super::command::{Class, Command, Control, Flag, Scripting};
 use crate::commands::functions;
 
 pub const TRANSACTIONS: &[Command] = &[
@@ -20,32 +20,14 @@ pub const TRANSACTIONS: &[Command] = &[
 ];
 
 pub const SCRIPTING: &[Command] = &[
-    Command::new(
-        "eval",
-        -3,
-        Update(AddsNothing),
-        "script numkeys [key] [arg ...]",
-        Handler::Scripting(Scripting::Eval),
-    )
-    .note("At most one key. A failed script changes nothing."),
-    Command::new(
-        "evalsha",
-        -3,
-        Update(AddsNothing),
-        "sha1 numkeys [key] [arg ...]",
-        Handler::Scripting(Scripting::EvalSha),
-    ),
-    Command::new("eval_ro", -3, Read, "script numkeys [key] [arg ...]", Handler::Scripting(Scripting::Eval)),
-    Command::new("evalsha_ro", -3, Read, "sha1 numkeys [key] [arg ...]", Handler::Scripting(Scripting::EvalSha)),
+    script_call("eval", Update(AddsNothing), "script numkeys [key] [arg ...]", Scripting::Eval)
+        .note("At most one key. A failed script changes nothing."),
+    script_call("evalsha", Update(AddsNothing), "sha1 numkeys [key] [arg ...]", Scripting::EvalSha),
+    script_call("eval_ro", Read, "script numkeys [key] [arg ...]", Scripting::Eval),
+    script_call("evalsha_ro", Read, "sha1 numkeys [key] [arg ...]", Scripting::EvalSha),
     Command::new("script", -2, Login, "", Container(SCRIPT)),
-    Command::new(
-        "fcall",
-        -3,
-        Update(AddsNothing),
-        "function numkeys [key] [arg ...]",
-        Handler::Scripting(Scripting::Function),
-    ),
-    Command::new("fcall_ro", -3, Read, "function numkeys [key] [arg ...]", Handler::Scripting(Scripting::Function)),
+    script_call("fcall", Update(AddsNothing), "function numkeys [key] [arg ...]", Scripting::Function),
+    script_call("fcall_ro", Read, "function numkeys [key] [arg ...]", Scripting::Function),
     Command::new("function", -2, Login, "", Container(FUNCTION)),
 ];
 
@@ -80,3 +62,7 @@ const SCRIPT: &[Command] = &[
     Command::new("script|kill", 2, Login, "", Handler::Scripting(Scripting::Kill))
         .note("Always `NOTBUSY`: scripts stop at their limits."),
 ];
+
+const fn script_call(name: &'static str, class: Class, usage: &'static str, kind: Scripting) -> Command {
+    Command::new(name, -3, class, usage, Handler::Scripting(kind))
+}

@@ -3,8 +3,9 @@
 use kv_core::access::Right;
 
 use super::command::Class::{Cluster, Login, Open, Read};
-use super::command::Handler::{self, Container, Key, Session, Stateless, Task};
+use super::command::Handler::{self, Container, Session, Stateless, Task};
 use super::command::{Command, Control, Flag, Introspection};
+use super::streams::subcommand;
 use crate::commands::{clients, config, connection, info, latency, pause, replication, server, slowlog, tracking};
 use crate::semantics::keys;
 
@@ -136,7 +137,6 @@ const CONFIG: &[Command] = &[
         .note("Resets this node's `INFO`, but not its metrics."),
 ];
 
-const MEMORY: &[Command] = &[Command::new("memory|usage", -3, Read, "key [SAMPLES count]", Key(keys::memory_usage))
-    .keys(2, 2, 1)
+const MEMORY: &[Command] = &[subcommand("memory|usage", -3, Read, "key [SAMPLES count]", keys::memory_usage)
     .note("The bytes of the key and its newest value.")
     .flags(&[Flag::Inspects])];

@@ -4,7 +4,7 @@ use super::collections::{READS_NOTE, STORE_NOTE};
 use super::command::Class::{Read, Update, Write};
 use super::command::Growth::{Adds, AddsNothing};
 use super::command::Handler::Key;
-use super::command::{Command, Flag, multi};
+use super::command::{Command, Flag, key, multi};
 use crate::commands::multi::strings::{bitop, pfcount, pfmerge};
 use crate::semantics::events::Event;
 use crate::semantics::expiry::{EX, PX};
@@ -21,16 +21,9 @@ pub const STRINGS: &[Command] = &[
     )
     .note("An update with a condition, `GET` or `KEEPTTL`."),
     Command::new("setnx", 3, Update(Adds), "key value", Key(strings::setnx)).event(Event::Named("set")),
-    Command::new("setex", 4, Write(Adds), "key seconds value", Key(|args, entry| strings::setex(args, entry, EX)))
+    Command::new("setex", 4, Write(Adds), "key seconds value", key!(strings::setex, EX)).event(Event::Named("set")),
+    Command::new("psetex", 4, Write(Adds), "key milliseconds value", key!(strings::setex, PX))
         .event(Event::Named("set")),
-    Command::new(
-        "psetex",
-        4,
-        Write(Adds),
-        "key milliseconds value",
-        Key(|args, entry| strings::setex(args, entry, PX)),
-    )
-    .event(Event::Named("set")),
     Command::new("getset", 3, Update(Adds), "key value", Key(strings::getset))
         .flags(&[Flag::ReturnsValue])
         .event(Event::Named("set")),
