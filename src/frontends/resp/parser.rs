@@ -49,9 +49,9 @@ pub enum ProtocolError {
     Quotes,
 }
 
-/// A command that has begun to arrive.
+/// Cuts a byte stream into commands. Its fields describe the command that has begun to arrive.
 #[derive(Debug, Default)]
-struct Partial {
+pub struct Parser {
     arguments: Vec<Bytes>,
     missing: usize,
     bytes: usize,
@@ -59,17 +59,11 @@ struct Partial {
     length: Option<usize>,
 }
 
-/// Cuts a byte stream into commands.
-#[derive(Debug, Default)]
-pub struct Parser {
-    partial: Partial,
-}
-
 impl Parser {
     /// Whether no command has begun to arrive.
     #[inline]
     pub fn is_between_commands(&self) -> bool {
-        self.partial.missing == 0
+        self.missing == 0
     }
 
     /// Takes the next whole command off the front of `input`, if there is one: its name and arguments, never empty.
@@ -77,20 +71,20 @@ impl Parser {
     /// # Errors
     /// [`ProtocolError`].
     pub fn next(&mut self, input: &mut BytesMut, limits: ParserLimits) -> Result<Option<Vec<Bytes>>, ProtocolError> {
-        if self.partial.missing == 0
+        if self.missing == 0
             && let Some((words, length)) = short_command(input, limits)
         {
             input.advance(length);
             return Ok(Some(words));
         }
-        while self.partial.missing == 0 {
+        while self.missing == 0 {
             match input.first() {
                 None => return Ok(None),
                 Some(b'*') => {
                     let Some(count) = length(input).ok_or(ProtocolError::Count)? else { return Ok(None) };
                     // Redis ignores empty and null arrays.
-                    self.partial.missing = usize::try_from(count).unwrap_or(0);
-                    if self.partial.missing > limits.arguments_max.min(limits.bytes_max / memory(0)) {
+                    self.missing = usize::try_from(count).unwrap_or(0);
+                    if self.missing > limits.arguments_max.min(limits.bytes_max / memory(0)) {
                         return Err(ProtocolError::TooManyArguments(limits.explanation));
                     }
                 }
@@ -103,18 +97,16 @@ impl Parser {
                 }
             }
         }
-        while self.partial.missing > 0 {
-            if !self.partial.take(input, limits)? {
+        while self.missing > 0 {
+            if !self.take_argument(input, limits)? {
                 return Ok(None);
             }
         }
-        Ok(Some(std::mem::take(&mut self.partial).arguments))
+        Ok(Some(std::mem::take(self).arguments))
     }
-}
 
-impl Partial {
     /// Takes the next argument, if it is there.
-    fn take(&mut self, input: &mut BytesMut, limits: ParserLimits) -> Result<bool, ProtocolError> {
+    fn take_argument(&mut self, input: &mut BytesMut, limits: ParserLimits) -> Result<bool, ProtocolError> {
         let length = match self.length {
             Some(length) => length,
             None => {
