@@ -5,7 +5,7 @@ use kv_core::collection::{Collection, Kind};
 use kv_json::{Budget, Path, Style, Value, Writer};
 
 use crate::matches::{Cell, Fields};
-use crate::{Error, Result};
+use crate::{Result, check_size};
 
 pub struct Content<'a> {
     collection: &'a Collection,
@@ -29,9 +29,7 @@ impl<'a> Content<'a> {
         if self.collection.kind() == Kind::Json {
             return Ok(vec![("$".into(), self.get(b"$", has_arrays)?)]);
         }
-        if self.collection.bytes() > self.bytes_max {
-            return Err(Error::TooLarge(self.bytes_max));
-        }
+        check_size(self.collection.bytes(), self.bytes_max)?;
         let members = self.collection.all_members()?;
         Ok(members.iter().map(|field| (Bytes::copy_from_slice(field.name()), Cell::text(field.value()))).collect())
     }

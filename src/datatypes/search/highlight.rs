@@ -8,7 +8,7 @@ use crate::arguments::{Arguments, property};
 use crate::query::Term;
 use crate::schema::{Flag, Schema};
 use crate::text::{PatternKind, chinese};
-use crate::{Error, Meter, Result};
+use crate::{Meter, Result, check_size};
 
 /// The work units of finding a word, and of comparing it with a term.
 const WORD_COST: usize = 16;
@@ -147,9 +147,7 @@ impl Formatter<'_> {
                 });
             let hit = ends.max();
             words.push(Word { span: token.span, hit });
-            if size_of_val(&words[..]) > self.bytes_max {
-                return Err(Error::TooLarge(self.bytes_max));
-            }
+            check_size(size_of_val(&words[..]), self.bytes_max)?;
         }
         Ok(words)
     }
@@ -170,12 +168,10 @@ impl Formatter<'_> {
             out.extend_from_slice(open);
             out.extend_from_slice(&text[hit]);
             out.extend_from_slice(close);
-            if out.len() > self.bytes_max {
-                return Err(Error::TooLarge(self.bytes_max));
-            }
+            check_size(out.len(), self.bytes_max)?;
         }
         self.copy(&text[written..span.end], out);
-        if out.len() > self.bytes_max { Err(Error::TooLarge(self.bytes_max)) } else { Ok(()) }
+        check_size(out.len(), self.bytes_max)
     }
 
     /// A summary has one space for any run of white space.

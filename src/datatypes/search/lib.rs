@@ -80,6 +80,10 @@ fn invalid<T>(message: impl Into<String>) -> Result<T> {
     Err(Error::Invalid(message.into()))
 }
 
+fn check_size(bytes: usize, bytes_max: usize) -> Result<()> {
+    if bytes > bytes_max { Err(Error::TooLarge(bytes_max)) } else { Ok(()) }
+}
+
 fn unsupported<T>(what: &str, name: &[u8]) -> Result<T> {
     invalid(format!("{what} {} is unknown or not supported", quote(name)))
 }

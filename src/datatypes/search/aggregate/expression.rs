@@ -9,7 +9,7 @@ use super::functions::{self, Function};
 use crate::arguments::{keyword, parse_number};
 use crate::matches::{Cell, Row};
 use crate::query::scanner::{Scanner, unescape};
-use crate::{Error, Meter, Result, invalid, quote, unsupported};
+use crate::{Meter, Result, check_size, invalid, quote, unsupported};
 
 /// From the loosest to the tightest.
 const OPERATORS: [&[&str]; 6] =
@@ -52,9 +52,7 @@ impl Expression {
                 let mut bytes = 0;
                 for argument in arguments {
                     bytes += cells.push_mut(argument.evaluate(row, parameters, meter)?).bytes();
-                    if bytes > ARGUMENT_BYTES_MAX {
-                        return Err(Error::TooLarge(ARGUMENT_BYTES_MAX));
-                    }
+                    check_size(bytes, ARGUMENT_BYTES_MAX)?;
                 }
                 function(&cells)?
             }

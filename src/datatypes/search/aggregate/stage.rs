@@ -11,7 +11,7 @@ use super::Context;
 use super::expression::{Expression, is_true};
 use super::reducer::{Accumulator, Reducer};
 use crate::matches::{Cell, Row};
-use crate::{Error, Result};
+use crate::{Error, Result, check_size};
 
 /// The work units of sorting or grouping, for each row and key.
 const KEY_COST: usize = 16;
@@ -114,10 +114,6 @@ impl Collected {
         removed
     }
 
-    fn check_size(&self, context: &Context) -> Result<()> {
-        if self.bytes > context.bytes_max { Err(Error::TooLarge(context.bytes_max)) } else { Ok(()) }
-    }
-
     fn add_group(&mut self, key: Vec<Cell>, accumulators: Vec<Accumulator>) {
         self.bytes += GROUP_OVERHEAD_BYTES + key.iter().map(Cell::bytes).sum::<usize>();
         self.bytes += accumulators.iter().map(Accumulator::bytes).sum::<usize>();
@@ -139,7 +135,7 @@ impl Collected {
             (context.meter)(reducer.add(accumulator, row))?;
             self.bytes += accumulator.bytes();
         }
-        self.check_size(context)
+        check_size(self.bytes, context.bytes_max)
     }
 
     /// A row with lists among its keys joins the group of each combination of their elements.
@@ -197,7 +193,7 @@ impl Stage {
             Sink::Arrange(page) => page.add(output, row, context)?,
             Sink::Group(keys, reducers) => output.add_to_groups(keys, reducers, &row, context)?,
         }
-        output.check_size(context)
+        check_size(output.bytes, context.bytes_max)
     }
 
     /// Adds what another shard has collected.
@@ -207,7 +203,7 @@ impl Stage {
             Sink::Arrange(page) => {
                 for row in other.rows {
                     page.add(output, row, context)?;
-                    output.check_size(context)?;
+                    check_size(output.bytes, context.bytes_max)?;
                 }
             }
             Sink::Group(_, reducers) => {
@@ -225,7 +221,7 @@ impl Stage {
                 }
             }
         }
-        output.check_size(context)
+        check_size(output.bytes, context.bytes_max)
     }
 
     /// The number of rows that the reply reports, if the stage changes it.
@@ -254,9 +250,7 @@ impl Stage {
                 row.set(&reducer.name, reducer.finish(accumulator));
             }
             bytes += row.bytes();
-            if bytes > context.bytes_max {
-                return Err(Error::TooLarge(context.bytes_max));
-            }
+            check_size(bytes, context.bytes_max)?;
         }
         Ok(rows)
     }

@@ -34,7 +34,7 @@ use crate::query::{self, Query};
 use crate::request::Request;
 use crate::schema::Schema;
 use crate::vector_cache::VectorCache;
-use crate::{Error, Result};
+use crate::{Result, check_size};
 
 /// The rows that are collected beyond twice the result's, before they are sorted and cut.
 const SPARE_ROWS: usize = 64;
@@ -184,7 +184,7 @@ struct Search<'a> {
 
 impl Search<'_> {
     fn check_size(&self, bytes: usize) -> Result<()> {
-        if bytes > self.scope.bytes_max { Err(Error::TooLarge(self.scope.bytes_max)) } else { Ok(()) }
+        check_size(bytes, self.scope.bytes_max)
     }
 
     fn add(&mut self, row: Row) -> Result<()> {

@@ -12,7 +12,7 @@ use crate::query::Query;
 use crate::request::Scorer;
 use crate::schema::{FieldType, Flag};
 use crate::text::{Pattern, PatternKind};
-use crate::{Error, Result, invalid, quote};
+use crate::{Result, check_size, invalid, quote};
 
 /// For all terms of a query.
 const EXPANSIONS_MAX: usize = 50_000;
@@ -209,9 +209,7 @@ impl super::Search<'_> {
                     found.places.push([*term, field, at]);
                 }
             }
-            if size_of_val(&found.places[..]) > self.scope.bytes_max {
-                return Err(Error::TooLarge(self.scope.bytes_max));
-            }
+            check_size(size_of_val(&found.places[..]), self.scope.bytes_max)?;
         }
         found.places.sort_unstable();
         Ok(found)
