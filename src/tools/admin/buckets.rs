@@ -13,15 +13,20 @@ use kv_wire::bucket::{POLICIES_PATH, ReportedBuckets};
 use kv_wire::report::{Inspect, Inspection};
 use kv_wire::tree::{BucketsReport, TreeAnswer, TreeRequest};
 
-use crate::members::ask_all;
+use crate::members::{ask_all, ring_report};
 use crate::tree::Tree;
 
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 
+pub async fn report(client: &Client) -> Result<BucketsReport, CliError> {
+    match client.tree(TreeRequest::Buckets).await? {
+        TreeAnswer::Buckets(report) => Ok(report),
+        _ => Err(CliError::unexpected_response()),
+    }
+}
+
 pub async fn read(client: &Client) -> Result<(BucketsReport, Buckets), CliError> {
-    let TreeAnswer::Buckets(report) = client.tree(TreeRequest::Buckets).await? else {
-        return Err(CliError::unexpected_response());
-    };
+    let report = report(client).await?;
     let configured = complete(Tree { client, sync: true }, &report.buckets).await?;
     Ok((report, Buckets::resolve(configured)))
 }
@@ -35,17 +40,11 @@ pub async fn complete(tree: Tree<'_>, buckets: &ReportedBuckets) -> Result<Bucke
     Ok(buckets.iter().map(|(name, basic)| (name.clone(), policies.complete(name, basic.clone()))).collect())
 }
 
-/// The buckets as a node has them now, which the client's own ring may not. Any user may ask this, and the node needs
-/// no majority to answer.
-pub async fn read_from_node(client: &Client) -> Result<Buckets, CliError> {
-    let Inspection::Ring(report) = client.inspect_any(Inspect::Ring).await? else {
-        return Err(CliError::unexpected_response());
-    };
-    Ok(Buckets::resolve(complete(Tree { client, sync: false }, &report.buckets).await?))
-}
-
+/// As a node has it now, which the client's own ring may not. Any user may ask this, and the node needs no majority to
+/// answer.
 pub async fn database_zero(client: &Client) -> Result<DatabaseZero, CliError> {
-    Ok(read_from_node(client).await?.database_zero())
+    let report = ring_report(client).await?;
+    Ok(Buckets::resolve(complete(Tree { client, sync: false }, &report.buckets).await?).database_zero())
 }
 
 /// The properties of a bucket, if it is transactional.

@@ -7,11 +7,10 @@ use kv_cli_runtime::{CliError, Exit, Name, count, note};
 use kv_client::{Client, ClientError};
 use kv_core::bucket::{Buckets, EvictionOrder, SizeLimit};
 use kv_wire::group::GroupReport;
-use kv_wire::report::{Inspect, Inspection};
 use tokio::time::sleep;
 
 use crate::buckets;
-use crate::members::from_leaders;
+use crate::members::{from_leaders, ring_report};
 
 /// How long a bucket may need to elect a leader, or to start an eviction that is due.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -154,10 +153,7 @@ impl EvictingBucket {
 
 async fn read_properties(client: &Client) -> Result<Buckets, CliError> {
     // The client's own ring may lack the buckets that a restore has just created.
-    let Inspection::Ring(ring) = client.inspect_any(Inspect::Ring).await? else {
-        return Err(CliError::unexpected_response());
-    };
-    if !ring.buckets.values().any(|bucket| bucket.transactions) {
+    if !ring_report(client).await?.buckets.values().any(|bucket| bucket.transactions) {
         return Ok(Buckets::default());
     }
     // That node may not have applied a limit that was just set.

@@ -1,14 +1,17 @@
 //! Requests reports from the members of a cluster.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
+use kv_cli_runtime::CliError;
 use kv_client::{Client, ClientError};
 use kv_core::id::NodeId;
 use kv_core::ring::Member;
 use kv_core::sort::ColdSort;
 use kv_wire::group::GroupReport;
-use kv_wire::report::{Inspect, Inspection};
+use kv_wire::report::{ClusterReport, Inspect, Inspection, RingReport};
+use tokio::time::timeout;
 
 /// Queries all members concurrently and returns the results in node order. Access denial fails the whole call, because
 /// it is not a fault of any one node.
@@ -25,6 +28,35 @@ pub async fn ask_all(
         response => Ok((member, response)),
     };
     try_join_all(members.into_iter().map(ask)).await
+}
+
+/// Queries `nodes` concurrently, and omits those that fail or are slow, so that they do not delay a view.
+pub async fn ask_briefly(
+    client: &Client,
+    nodes: impl IntoIterator<Item = NodeId>,
+    what: Inspect,
+) -> Vec<(NodeId, Inspection)> {
+    const TIMEOUT: Duration = Duration::from_secs(1);
+    let ask = async |node| Some((node, timeout(TIMEOUT, client.inspect(node, what.clone())).await.ok()?.ok()?));
+    join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
+}
+
+/// Asks `node`, or else any.
+pub async fn cluster_report(client: &Client, node: Option<NodeId>) -> Result<ClusterReport, CliError> {
+    let response = match node {
+        Some(node) => client.inspect(node, Inspect::Cluster).await?,
+        None => client.inspect_any(Inspect::Cluster).await?,
+    };
+    let Inspection::Cluster(report) = response else { return Err(CliError::unexpected_response()) };
+    Ok(*report)
+}
+
+/// The ring as any node has it now. That of the client may be older.
+pub async fn ring_report(client: &Client) -> Result<RingReport, CliError> {
+    match client.inspect_any(Inspect::Ring).await? {
+        Inspection::Ring(report) => Ok(report),
+        _ => Err(CliError::unexpected_response()),
+    }
 }
 
 /// Describes why a node returned no usable report.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kv_admin::Tree;
-use kv_admin::buckets::complete;
+use kv_admin::buckets::{self, complete};
 use kv_backup::losses;
 use kv_backup::manifest::{Manifest, checksum, to_json};
 use kv_backup::metadata::Metadata;
@@ -15,7 +15,7 @@ use kv_coordination::registry::ClusterRecord;
 use kv_core::bucket::BucketMap;
 use kv_wire::history::{ORDINARY_FLUSH, OrdinaryFlush};
 use kv_wire::report::{Inspect, Inspection};
-use kv_wire::tree::{FUNCTIONS, TreeAnswer, TreeRequest};
+use kv_wire::tree::FUNCTIONS;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::format::{CATALOG, Catalog, METADATA, OrdinaryKeys, Period, SetBack};
@@ -76,9 +76,7 @@ impl CatalogWriter {
         let now_ms = session.clock.last().ms;
         let client = &session.source.client;
         let tree = Tree { client, sync: true };
-        let TreeAnswer::Buckets(report) = client.tree(TreeRequest::Buckets).await? else {
-            return Err(CliError::unexpected_response());
-        };
+        let report = buckets::report(client).await?;
         let was_counted = self.current.borrow().as_ref().is_none_or(|current| current.ordinary.is_complete);
         let (ordinary, read) = tokio::join!(find_ordinary_keys(session, was_counted), async {
             tokio::try_join!(complete(tree, &report.buckets), tree.get(FUNCTIONS), tree.get(ORDINARY_FLUSH))

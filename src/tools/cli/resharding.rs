@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kv_admin::indexes;
 use kv_cli_runtime::text::count;
 use kv_cli_runtime::{CliError, Name, Progress, note};
 use kv_client::{Client, ClientError, Failure};
@@ -70,18 +71,13 @@ impl<'a> Growth<'a> {
             growth.await_retirement().await?;
         }
         let has_keys = present.iter().any(|shard| shard.group.keys > 0);
-        Ok((has_keys || growth.has_indexes().await?).then_some(growth))
+        Ok((has_keys || !indexes::read(client, bucket).await?.is_empty()).then_some(growth))
     }
 
     async fn present_shards(&self) -> Result<Vec<ShardReport>, CliError> {
         let mut all = groups::shard_reports(self.client).await?;
         all.retain(|shard| shard.group.bucket == self.bucket);
         Ok(all)
-    }
-
-    async fn has_indexes(&self) -> Result<bool, CliError> {
-        let response = self.client.admin().request(None, ClientRequest::Indexes(self.bucket.to_owned().into())).await?;
-        Ok(matches!(response, ClientResponse::Indexes(definitions) if !definitions.is_empty()))
     }
 
     async fn report(&self) -> Result<Option<ReshardReport>, CliError> {

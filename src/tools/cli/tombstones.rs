@@ -52,10 +52,8 @@ impl Tombstones {
             Some(node) => {
                 let member = client.ring().ring.node(node).cloned();
                 let response = client.inspect(node, what).await;
-                match member {
-                    Some(member) => vec![(member, response)],
-                    None => return response.map(|_| Exit::Done).map_err(CliError::from),
-                }
+                let Some(member) = member else { return Ok(response.map(|_| Exit::Done)?) };
+                vec![(member, response)]
             }
             None => ask_all(&client, what).await?,
         };

@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use kv_admin::members::cluster_report;
 use kv_cli_runtime::{CliError, Interrupt};
 use kv_client::{Client, ClientError};
 use kv_core::id::{Epoch, NodeId};
-use kv_wire::report::{Inspect, Inspection, Liveness};
+use kv_wire::report::Liveness;
 use tokio::time::sleep;
 
 /// Long enough for the session of a node that has just failed to expire.
@@ -45,8 +46,6 @@ pub async fn wait_for(client: &Client, epoch: Epoch, all: bool, interrupt: &mut 
 }
 
 async fn find_member(client: &Client, matches: impl Fn(Liveness) -> bool) -> Result<Option<NodeId>, CliError> {
-    let Inspection::Cluster(report) = client.inspect_any(Inspect::Cluster).await? else {
-        return Err(CliError::unexpected_response());
-    };
+    let report = cluster_report(client, None).await?;
     Ok(report.members.iter().find(|member| member.node != NodeId::NONE && matches(member.liveness)).map(|it| it.node))
 }

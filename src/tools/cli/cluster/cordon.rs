@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use clap::Args;
 use kv_admin::Tree;
-use kv_admin::members::from_leaders;
+use kv_admin::members::{cluster_report, from_leaders};
 use kv_cli_runtime::{CliError, Exit, Name, text};
 use kv_client::{Client, ClientError};
 use kv_coordination::registry::Cordons;
 use kv_core::id::NodeId;
-use kv_wire::report::{Inspect, Inspection, ServiceReport};
+use kv_wire::report::ServiceReport;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -98,9 +98,7 @@ async fn update(client: &Client, node: NodeId, is_cordoned: bool) -> Result<Cord
 
 /// What a cordoned node has yet to do.
 async fn find_obstacle(client: &Client, node: NodeId) -> Result<Option<String>, CliError> {
-    let Inspection::Cluster(cluster) = client.inspect_any(Inspect::Cluster).await? else {
-        return Err(CliError::unexpected_response());
-    };
+    let cluster = cluster_report(client, None).await?;
     let is_up = cluster.members.iter().any(|member| member.node == node && member.up);
     if is_up && !impairments::ask(client, [cluster.asked]).await.get(&node).is_some_and(|known| known.cordoned) {
         return Ok(Some("has not applied the cordon".into()));

@@ -4,12 +4,13 @@ use std::num::NonZeroU8;
 use std::time::Duration;
 
 use clap::Args;
+use kv_admin::members::cluster_report;
 use kv_cli_runtime::{CliError, Exit};
 use kv_client::Client;
 use kv_core::id::NodeId;
 use kv_core::ring::change::{Action, Standing};
-use kv_wire::change::{ChangeAnswer, ChangeRequest};
-use kv_wire::report::{ClusterReport, Inspect, Inspection, ServiceReport};
+use kv_wire::change::ChangeRequest;
+use kv_wire::report::{ClusterReport, ServiceReport};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -48,9 +49,7 @@ impl Grow {
         let changes = RebalanceClient::connect(&connection).await?;
         let report = wait_for_nodes(&changes.client).await?;
         let joining = live_nodes(&report, Standing::Guest);
-        let ChangeAnswer::Plan(plan) = changes.ask(ChangeRequest::Plan).await? else {
-            return Err(CliError::unexpected_response());
-        };
+        let plan = changes.plan().await?;
         let mut actions = Vec::from_iter(joining.into_iter().map(|node| Action::Join { node }));
         if changes.client.ring().ring.replication < REPLICATION.get() {
             actions.push(Action::Replication(REPLICATION));
@@ -78,7 +77,7 @@ impl Grow {
                 return Ok(exit);
             }
         }
-        let report = inspect(&changes.client).await?;
+        let report = cluster_report(&changes.client, None).await?;
         let owners = live_nodes(&report, Standing::Owner);
         if matches!(&report.service, Some(ServiceReport::Nookeeper(service)) if service.voters.len() < NODES_MIN) {
             let nodes = owners.iter().take(NODES_MIN).map(|node| node.0).collect();
@@ -100,7 +99,7 @@ impl Grow {
 async fn wait_for_nodes(client: &Client) -> Result<ClusterReport, CliError> {
     let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {
-        let report = inspect(client).await?;
+        let report = cluster_report(client, None).await?;
         let count = live_nodes(&report, Standing::Guest).len() + live_nodes(&report, Standing::Owner).len();
         if count >= NODES_MIN {
             return Ok(report);
@@ -112,13 +111,6 @@ async fn wait_for_nodes(client: &Client) -> Result<ClusterReport, CliError> {
             )));
         }
         sleep(POLL_INTERVAL).await;
-    }
-}
-
-async fn inspect(client: &Client) -> Result<ClusterReport, CliError> {
-    match client.inspect_any(Inspect::Cluster).await? {
-        Inspection::Cluster(report) => Ok(*report),
-        _ => Err(CliError::unexpected_response()),
     }
 }
 

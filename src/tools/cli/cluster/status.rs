@@ -1,9 +1,7 @@
 //! `kv-cli cluster status`: one node's view of membership, coordination and replication.
 
-use std::time::Duration;
-
 use clap::Args;
-use futures_util::future::join_all;
+use kv_admin::members::{ask_briefly, cluster_report};
 use kv_cli_runtime::{CliError, Exit};
 use kv_client::Client;
 use kv_core::id::NodeId;
@@ -13,7 +11,6 @@ use kv_diagnostics::Facts;
 use kv_diagnostics::advice::{has_leader, primaries_per_partition};
 use kv_wire::report::{ClusterReport, Inspect, Inspection, Liveness, MemberReport, ServiceReport};
 use serde_json::json;
-use tokio::time::timeout;
 
 use crate::connection::ConnectOptions;
 use crate::coord::znode::session;
@@ -45,20 +42,14 @@ pub struct Status {
 impl Status {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let client = connection.connect(None).await?;
-        let shown = match self.node {
-            Some(node) => client.inspect(NodeId(node), Inspect::Cluster).await?,
-            None => client.inspect_any(Inspect::Cluster).await?,
-        };
-        let Inspection::Cluster(report) = shown else {
-            return Err(CliError::unexpected_response());
-        };
+        let report = cluster_report(&client, self.node.map(NodeId)).await?;
         let doors =
             Listeners::ask(&client, report.members.iter().filter(|member| member.up).map(|member| member.node)).await;
         let links = broken_links(&client, &report).await;
         let facts = Facts {
             options: connection.as_arguments(None),
             ring: Some(client.ring()),
-            cluster: Some((*report).clone()),
+            cluster: Some(report.clone()),
             recovery: recovery::steps(&client, Some(report.asked), &links).await,
             certificates: doors.certificates(),
             impaired: impairments::ask(&client, [report.asked]).await,
@@ -84,12 +75,11 @@ impl Status {
 
 /// A node that the queried one cannot reach may still answer this client.
 async fn broken_links(client: &Client, report: &ClusterReport) -> BrokenLinks {
-    const TIMEOUT: Duration = Duration::from_secs(1);
     let are_all_up = report.members.iter().all(|member| member.up);
     let asked = report.members.iter().filter(|member| !are_all_up || member.node == report.asked);
-    let responses = join_all(asked.map(|member| timeout(TIMEOUT, client.inspect(member.node, Inspect::Status)))).await;
-    let statuses = responses.iter().filter_map(|response| match response {
-        Ok(Ok(Inspection::Status(status))) => Some(status),
+    let responses = ask_briefly(client, asked.map(|member| member.node), Inspect::Status).await;
+    let statuses = responses.iter().filter_map(|(_, response)| match response {
+        Inspection::Status(status) => Some(status),
         _ => None,
     });
     impairments::broken_links(client, &Vec::from_iter(statuses)).await

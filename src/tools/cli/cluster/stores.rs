@@ -8,7 +8,6 @@ use kv_client::Client;
 use kv_coordination::registry::{LIVE, Live, STORES, StoreRecord, StoreState};
 use kv_core::id::{NodeId, StoreId};
 use kv_core::sort::ColdSort;
-use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde::de::DeserializeOwned;
 
 /// The shortest accepted prefix of a store ID, which is also the length that tables show.
@@ -40,8 +39,6 @@ pub struct StoreInfo {
     pub store: StoreId,
     pub node: NodeId,
     pub state: StoreState,
-    /// When the store entered `state`, as Unix time in milliseconds.
-    pub since_ms: u64,
     pub is_live: bool,
 }
 
@@ -61,31 +58,23 @@ impl StoreInfo {
 
 /// Lists every store that was ever registered.
 pub async fn list_stores(client: &Client) -> Result<Vec<StoreInfo>, CliError> {
-    let mut live = vec![];
-    for name in names(client, LIVE).await? {
-        live.extend(read::<Live>(client, LIVE, &name).await?.map(|live| live.store));
-    }
-    let mut known = vec![];
-    for name in names(client, STORES).await? {
-        let Some(record) = read(client, STORES, &name).await? else { continue };
-        let Ok(store) = name.parse() else { continue };
-        let StoreRecord { node, state, since_ms, .. } = record;
-        known.push(StoreInfo { store, node, state, since_ms, is_live: live.contains(&store) });
-    }
-    Ok(known)
+    let live = Vec::from_iter(records::<Live>(client, LIVE).await?.into_iter().map(|(_, live)| live.store));
+    let describe = |(name, StoreRecord { node, state, .. }): (String, StoreRecord)| {
+        let store = name.parse().ok()?;
+        Some(StoreInfo { store, node, state, is_live: live.contains(&store) })
+    };
+    Ok(records(client, STORES).await?.into_iter().filter_map(describe).collect())
 }
 
-async fn names(client: &Client, path: &str) -> Result<Vec<String>, CliError> {
-    match client.tree(TreeRequest::List { path: path.into(), recursive: false, sync: true }).await? {
-        TreeAnswer::Listing { names, .. } => Ok(names),
-        _ => Err(CliError::unexpected_response()),
+/// The children of `folder` with their names, except for those that were deleted or cannot be parsed.
+async fn records<T: DeserializeOwned>(client: &Client, folder: &str) -> Result<Vec<(String, T)>, CliError> {
+    let (names, _) = Tree { client, sync: true }.children(folder).await?;
+    let mut records = vec![];
+    for name in names {
+        let znode = Tree { client, sync: false }.get(&format!("{folder}/{name}")).await?;
+        records.extend(znode.and_then(|znode| Some((name, serde_json::from_slice(&znode.data).ok()?))));
     }
-}
-
-/// Returns `None` if the record was deleted or cannot be parsed.
-async fn read<T: DeserializeOwned>(client: &Client, folder: &str, name: &str) -> Result<Option<T>, CliError> {
-    let znode = Tree { client, sync: false }.get(&format!("{folder}/{name}")).await?;
-    Ok(znode.and_then(|znode| serde_json::from_slice(&znode.data).ok()))
+    Ok(records)
 }
 
 /// Fails unless exactly one store matches.
@@ -118,7 +107,7 @@ mod tests {
     use super::*;
 
     fn store(number: u128, node: u32, state: StoreState, is_live: bool) -> StoreInfo {
-        StoreInfo { store: StoreId(number << 96), node: NodeId(node), state, since_ms: 0, is_live }
+        StoreInfo { store: StoreId(number << 96), node: NodeId(node), state, is_live }
     }
 
     #[test]

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use kv_admin::members::cluster_report;
 use kv_cli_runtime::{CliError, Exit, note};
 use kv_client::Client;
 use kv_coordination::registry::{CLUSTER, ClusterRecord, VOTERS_MIN};
 use kv_core::id::NodeId;
 use kv_core::ring::change::Standing;
 use kv_diagnostics::redundancy::of_coordination;
-use kv_wire::report::{ClusterReport, Inspect, Inspection, ServiceReport};
+use kv_wire::report::{ClusterReport, ServiceReport};
 use kv_wire::tree::{TreeAnswer, TreeRequest};
 use serde_json::json;
 use tokio::time::sleep;
@@ -46,9 +47,7 @@ impl Voters {
         let TreeAnswer::Node(stored) = client.tree(TreeRequest::Get { path: CLUSTER.into(), sync: true }).await? else {
             return Err(CliError::unexpected_response());
         };
-        let Inspection::Cluster(report) = client.inspect_any(Inspect::Cluster).await? else {
-            return Err(CliError::unexpected_response());
-        };
+        let report = cluster_report(&client, None).await?;
         check(&voters, &report).map_err(|reason| CliError::Usage(format!("the voters are unchanged: {reason}")))?;
         let record = serde_json::from_slice(&stored.data).map_err(|_| CliError::unexpected_response())?;
         let data = json!(ClusterRecord { voters: voters.clone(), ..record }).to_string().into();
@@ -67,7 +66,7 @@ impl Voters {
 /// Waits for the change of voters after a rebalance, and warns if the coordination service still tolerates no failure.
 pub async fn await_promotions(client: &Client) {
     let began = Instant::now();
-    while let Ok(Inspection::Cluster(report)) = client.inspect_any(Inspect::Cluster).await {
+    while let Ok(report) = cluster_report(client, None).await {
         let up = report.members.iter().filter(|member| member.up);
         let point = of_coordination(report.service.as_ref(), &up.clone().map(|member| member.node).collect());
         let is_changing = match &report.service {

@@ -39,10 +39,9 @@ impl RebalanceClient {
     }
 
     pub async fn stage(&self, request: ChangeRequest) -> Result<StagedReport, CliError> {
-        match self.client.change(request).await {
-            Ok(ChangeAnswer::Staged(staged)) => Ok(staged),
-            Ok(_) => Err(CliError::unexpected_response()),
-            Err(error) => Err(advised(error, &self.cluster)),
+        match self.ask(request).await? {
+            ChangeAnswer::Staged(staged) => Ok(staged),
+            _ => Err(CliError::unexpected_response()),
         }
     }
 }

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use kv_admin::members::ask_all;
+use kv_admin::members::{ask_all, ring_report};
 use kv_cli_runtime::CliError;
-use kv_client::Client;
 use kv_core::ring::assign::Explanation;
 use kv_wire::change::PlanReport;
 use kv_wire::group::ShardMove;
-use kv_wire::report::{Inspect, Inspection, RingReport};
+use kv_wire::report::Inspect;
 use tokio::time::sleep;
 
 use super::client::RebalanceClient;
@@ -45,7 +44,7 @@ pub async fn preview(changes: &RebalanceClient) -> Result<Preview, CliError> {
     let mut attempts = 1..=ATTEMPTS;
     loop {
         let plan = changes.plan().await?;
-        let ring = ring(&changes.client).await?.ring;
+        let ring = ring_report(&changes.client).await?.ring;
         let is_last = attempts.next().is_none();
         let explanation =
             (plan.running.is_none() && plan.epoch == ring.epoch).then(|| placement::planned(&plan, &ring)).flatten();
@@ -53,12 +52,5 @@ pub async fn preview(changes: &RebalanceClient) -> Result<Preview, CliError> {
             return Ok(Preview { plan, shards: planned_moves(&changes.client).await?, explanation, partition_bytes });
         }
         sleep(RETRY_DELAY).await;
-    }
-}
-
-async fn ring(client: &Client) -> Result<RingReport, CliError> {
-    match client.inspect_any(Inspect::Ring).await? {
-        Inspection::Ring(report) => Ok(report),
-        _ => Err(CliError::unexpected_response()),
     }
 }

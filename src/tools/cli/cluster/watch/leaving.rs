@@ -1,12 +1,11 @@
 //! Reports the hints that leaving nodes must still hand off.
 
+use kv_admin::members::ask_briefly;
 use kv_client::Client;
 use kv_core::id::NodeId;
 use kv_wire::change::ChangeReport;
 use kv_wire::report::{HintReport, HintsReport, Inspect, Inspection};
-use tokio::time::timeout;
 
-use super::transfers::QUERY_TIMEOUT;
 use crate::table::store;
 
 /// Explains why a rebalance is still running after all partitions have moved: a leaving node has not yet confirmed that
@@ -19,9 +18,7 @@ pub async fn reasons(client: &Client, change: &ChangeReport) -> Vec<String> {
             reasons.push(format!(
                 "node {node} is down and may still have data to hand off: start it, or remove and forget it if it is lost"
             ));
-        } else if let Ok(Ok(Inspection::Hints(report))) =
-            timeout(QUERY_TIMEOUT, client.inspect(node, Inspect::Hints)).await
-        {
+        } else if let Some((_, Inspection::Hints(report))) = ask_briefly(client, [node], Inspect::Hints).await.pop() {
             reasons.extend(kept(node, &report));
         }
     }

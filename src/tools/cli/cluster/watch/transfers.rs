@@ -1,38 +1,24 @@
 //! Queries nodes for their running partition transfers.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use futures_util::future::join_all;
+use kv_admin::members::ask_briefly;
 use kv_client::Client;
 use kv_core::id::NodeId;
 use kv_wire::report::{Inspect, Inspection, StatsReport, TransferPhase, TransferReport, TransfersReport};
-use tokio::time::timeout;
 
 use crate::table::{bytes, uptime};
 
-/// A slower node is omitted so that it does not delay the next poll.
-pub const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-
 pub type Transfers = BTreeMap<NodeId, TransfersReport>;
-
-/// Queries `nodes` concurrently.
-async fn inspect(client: &Client, nodes: impl Iterator<Item = NodeId>, what: Inspect) -> Vec<(NodeId, Inspection)> {
-    let what = &what;
-    let ask = |node| async move {
-        Some((node, timeout(QUERY_TIMEOUT, client.inspect(node, what.clone())).await.ok()?.ok()?))
-    };
-    join_all(nodes.map(ask)).await.into_iter().flatten().collect()
-}
 
 pub async fn ask(client: &Client, nodes: impl Iterator<Item = NodeId>) -> Transfers {
     let report = |(node, answer)| if let Inspection::Transfers(report) = answer { Some((node, *report)) } else { None };
-    inspect(client, nodes, Inspect::Transfers).await.into_iter().filter_map(report).collect()
+    ask_briefly(client, nodes, Inspect::Transfers).await.into_iter().filter_map(report).collect()
 }
 
 pub async fn stats(client: &Client, nodes: impl Iterator<Item = NodeId>) -> Vec<StatsReport> {
     let report = |(_, answer)| if let Inspection::Stats(report) = answer { Some(report) } else { None };
-    inspect(client, nodes, Inspect::Stats).await.into_iter().filter_map(report).collect()
+    ask_briefly(client, nodes, Inspect::Stats).await.into_iter().filter_map(report).collect()
 }
 
 /// Describes a node's running copies, such as `2 partitions at 12.0 MiB/s, 8s left`. Returns `None` if there are none.
