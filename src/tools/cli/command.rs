@@ -108,9 +108,9 @@ impl Command {
     /// The positional SERVERS argument, for commands that have one.
     fn servers(&self) -> Option<&str> {
         match self {
-            Command::Write(write) => write.servers.as_deref(),
+            Command::Write(write) => write.options.servers.as_deref(),
             Command::Read(read) => read.servers.as_deref(),
-            Command::Delete(delete) => delete.servers.as_deref(),
+            Command::Delete(delete) => delete.options.servers.as_deref(),
             _ => None,
         }
     }

@@ -5,14 +5,13 @@ use std::time::Instant;
 use clap::{Args, Subcommand};
 use kv_cli_runtime::{CliError, Exit, Name};
 use kv_client::{AnyContents, Client, ClientError, Contents, Failure, QuorumSize};
-use kv_core::bucket::Locality;
 use kv_core::request::Kind;
 use kv_json::collection::{Binary, CollectionJson};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
 use crate::json;
-use crate::options::{KeyOptions, name};
+use crate::options::{KeyOptions, keyed, name};
 use crate::output::Output;
 use crate::quorum::QuorumRequest;
 
@@ -97,9 +96,6 @@ pub struct Target {
     /// Key
     #[arg(value_parser = name())]
     key: Name,
-    /// Bucket name
-    #[arg(long, default_value = "default", value_parser = name())]
-    bucket: Name,
     /// Read quorum: replicas that must respond (a number, one, quorum or all)
     #[arg(long, value_name = "R")]
     r: Option<QuorumSize>,
@@ -112,31 +108,15 @@ pub struct Target {
     /// How many of the W replicas must be primaries
     #[arg(long, value_name = "PW")]
     pw: Option<QuorumSize>,
-    /// Count only primary replicas
-    #[arg(long, conflicts_with = "sloppy")]
-    strict: bool,
-    /// Use a sloppy quorum: fallbacks replace primaries that are down [default: the bucket's setting]
-    #[arg(long)]
-    sloppy: bool,
-    /// Do not use fallbacks
-    #[arg(long, conflicts_with = "sloppy")]
-    no_sloppy: bool,
-    /// Count the replicas of the server's zone or of the whole cluster: zone or cluster [default: the bucket's setting]
-    #[arg(long)]
-    locality: Option<Locality>,
+    #[command(flatten)]
+    keyed: KeyOptions,
 }
 
 /// The client's handle for a [`Target`].
 macro_rules! handle {
     ($client:ident.$method:ident($target:ident)) => {{
-        let mut handle = $client.$method(&$target.key).bucket(&$target.bucket);
-        handle = $target.r.into_iter().fold(handle, |handle, r| handle.r(r));
-        handle = $target.w.into_iter().fold(handle, |handle, w| handle.w(w));
-        handle = $target.pr.into_iter().fold(handle, |handle, pr| handle.pr(pr));
-        handle = $target.pw.into_iter().fold(handle, |handle, pw| handle.pw(pw));
-        handle = $target.key_options().sloppiness().into_iter().fold(handle, |handle, sloppy| handle.sloppy(sloppy));
-        handle = $target.locality.into_iter().fold(handle, |handle, locality| handle.locality(locality));
-        if $target.strict { handle.strict() } else { handle }
+        let Target { r, w, pr, pw, .. } = *$target;
+        keyed!($client.$method(&$target.key), $target.keyed, r = r, w = w, pr = pr, pw = pw)
     }};
 }
 
@@ -234,12 +214,7 @@ impl Target {
             ClientError::Failure(Failure::QuorumNotMet { primaries_needed: 0, .. }) => (self.w, self.pw),
             _ => return error.into(),
         };
-        let request = QuorumRequest { key: &self.key, options: &self.key_options(), replicas, primaries };
+        let request = QuorumRequest { key: &self.key, options: &self.keyed, n: None, replicas, primaries };
         request.advise(error, &client.ring(), &connection.as_arguments(None))
-    }
-
-    fn key_options(&self) -> KeyOptions {
-        let Target { strict, sloppy, no_sloppy, locality, .. } = *self;
-        KeyOptions { bucket: self.bucket.clone(), n: None, strict, sloppy, no_sloppy, locality }
     }
 }

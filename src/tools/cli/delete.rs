@@ -3,20 +3,18 @@
 use std::ffi::OsString;
 use std::time::Instant;
 
+use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use clap::parser::ValueSource;
-use clap::{ArgMatches, Args, Command, FromArgMatches};
 use indicatif::{ProgressBar, ProgressStyle};
 use kv_admin::buckets::{next_keys, transactional};
 use kv_admin::bulk_delete::{Keys, Request, Tally, listed};
 use kv_cli_runtime::{CliError, Exit, Interrupt, Name, count, note};
-use kv_client::{AnyRead, Client, Context, QuorumSize};
+use kv_client::{AnyRead, Client, Context};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::options::{KeyOptions, WriteQuorum, keyed, name};
+use crate::options::{WriteOptions, keyed, name};
 use crate::output::Output;
-use crate::quorum::QuorumRequest;
 use crate::write::holders;
 use crate::{confirm, json, read_first};
 
@@ -44,19 +42,8 @@ pub struct Delete {
     /// Key, or - to read keys from standard input in the format of `kv-cli keys --json`
     #[arg(required_unless_present = "prefix", value_parser = OsStringValueParser::new().try_map(Target::parse))]
     key: Option<Target>,
-    /// Write quorum: replicas that must persist the delete (a number, one, quorum or all)
-    #[arg(id = "w_position", value_name = "W")]
-    w_position: Option<QuorumSize>,
-    /// Cluster nodes: 1|host:port,2|host:port
-    #[arg(id = "servers_position", value_name = "SERVERS")]
-    pub servers: Option<String>,
     #[command(flatten)]
-    quorum: WriteQuorum,
-    // This precedes `keyed`, which removes the bucket from the matches.
-    #[command(flatten)]
-    bucket_source: BucketSource,
-    #[command(flatten)]
-    keyed: KeyOptions,
+    pub options: WriteOptions,
     /// Causal context from `read --json`; deletes only the values of that read
     #[arg(long, value_name = "HEX", conflicts_with = "prefix")]
     context: Option<Context>,
@@ -66,33 +53,6 @@ pub struct Delete {
     /// Do not ask for confirmation
     #[arg(long, requires = "prefix")]
     yes: bool,
-}
-
-/// Tells `--bucket default` from the option's default value.
-#[derive(Debug)]
-struct BucketSource {
-    is_explicit: bool,
-}
-
-impl FromArgMatches for BucketSource {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<BucketSource, clap::Error> {
-        Ok(BucketSource { is_explicit: matches.value_source("bucket") == Some(ValueSource::CommandLine) })
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        *self = BucketSource::from_arg_matches(matches)?;
-        Ok(())
-    }
-}
-
-impl Args for BucketSource {
-    fn augment_args(command: Command) -> Command {
-        command
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        command
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -109,8 +69,8 @@ impl Target {
 
 impl Delete {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
-        let client = connection.connect(self.servers.as_deref()).await?;
-        let cluster = connection.as_arguments(self.servers.as_deref());
+        let client = connection.connect(self.options.servers.as_deref()).await?;
+        let cluster = connection.as_arguments(self.options.servers.as_deref());
         let keys = match (&self.key, &self.prefix) {
             (Some(Target::Key(key)), _) => return self.one(&client, key, &cluster, output).await,
             (_, Some(prefix)) => match with_prefix(&client, prefix, &self, &cluster, output).await? {
@@ -123,7 +83,7 @@ impl Delete {
                 ));
             }
             // The lines cannot name the bucket instead: a filter such as `grep user` would match that name too.
-            (_, None) if !self.bucket_source.is_explicit => {
+            (_, None) if self.options.keyed.bucket.is_none() => {
                 return Err(CliError::Usage(
                     "nothing was deleted, because a list of keys does not say which bucket they are in. Add \
                      --bucket NAME, or --bucket default if they were listed without that option"
@@ -139,21 +99,16 @@ impl Delete {
         let start = Instant::now();
         let read = match &self.context {
             Some(_) => None,
-            None => read_first::read_current(client, key, &self.keyed.bucket).await?,
+            None => read_first::read_current(client, key, &self.options.keyed.bucket()).await?,
         };
         if let Some(read) = read.as_ref().filter(|read| read.values.is_empty()) {
             return Ok(report_not_found(read, start, output));
         }
         let context = self.context.as_ref().or(read.as_ref().and_then(|read| read.context.as_ref()));
-        let request = QuorumRequest {
-            key,
-            options: &self.keyed,
-            replicas: self.w_position.or(self.quorum.w),
-            primaries: self.quorum.pw,
-        };
+        let request = self.options.quorum(key);
         let written =
             self.request(client, key, context).await.map_err(|error| request.advise(error, &client.ring(), cluster))?;
-        read_first::note_siblings(written.siblings, key, &self.keyed, cluster);
+        read_first::note_siblings(written.siblings, key, &self.options.keyed, cluster);
         if output.is_json() {
             output.json(&json!({
                 // Without a read, it is unknown whether the key existed.
@@ -175,16 +130,11 @@ impl Delete {
     }
 
     fn request<'a>(&self, client: &'a Client, key: &Name, context: Option<&Context>) -> kv_client::Delete<&'a Client> {
+        let options = &self.options;
         // A transactional bucket would refuse the context of the read after a concurrent write.
-        let context = context.filter(|_| self.context.is_some() || transactional(client, &self.keyed.bucket).is_none());
-        let mut delete = keyed!(client.delete(key), self.keyed).context(context);
-        if let Some(w) = self.w_position.or(self.quorum.w) {
-            delete = delete.w(w);
-        }
-        if let Some(pw) = self.quorum.pw {
-            delete = delete.pw(pw);
-        }
-        delete
+        let context =
+            context.filter(|_| self.context.is_some() || transactional(client, options.keyed.bucket()).is_none());
+        keyed!(client.delete(key), options.keyed, n = options.n, w = options.w(), pw = options.pw).context(context)
     }
 }
 
@@ -212,7 +162,7 @@ async fn with_prefix(
     cluster: &str,
     output: &mut Output,
 ) -> Result<Option<Keys>, CliError> {
-    let bucket = &command.keyed.bucket;
+    let bucket = &command.options.keyed.bucket();
     if prefix.as_ref().is_empty() {
         // An unset shell variable is more likely than an intent to delete the whole bucket.
         let at = format!(" --bucket {}{cluster}", bucket.argument());
@@ -241,7 +191,7 @@ async fn with_prefix(
 async fn delete_many(client: Client, keys: Keys, command: Delete, output: &mut Output) -> Result<Exit, CliError> {
     let style = ProgressStyle::with_template("{spinner} {human_pos} keys deleted").expect("a fixed template is valid");
     let mut tally = Tally { deleted: 0, absent: 0, bar: ProgressBar::new_spinner().with_style(style) };
-    let bucket = command.keyed.bucket.clone();
+    let bucket = command.options.keyed.bucket();
     let request: Request = Box::new(move |client, key, context| command.request(client, key, context));
     let mut interrupt = Interrupt::listen()?;
     let ended = match interrupt.cancels(tally.delete(keys, client, bucket, request)).await {

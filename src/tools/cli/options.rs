@@ -12,16 +12,16 @@ use kv_cli_runtime::{CliError, Name, quoted};
 use kv_client::QuorumSize;
 use kv_config::resolve;
 use kv_core::bucket::Locality;
+use kv_core::key::DEFAULT_BUCKET;
+
+use crate::quorum::QuorumRequest;
 
 /// The bucket and replica selection of a single-key request.
 #[derive(Args, Clone, Debug)]
 pub struct KeyOptions {
-    /// Bucket name
-    #[arg(long, default_value = "default", value_parser = name())]
-    pub bucket: Name,
-    /// Use only the first N primary replicas; at most the bucket's n
-    #[arg(long, value_name = "N")]
-    pub n: Option<u8>,
+    /// Bucket name [default: default]
+    #[arg(long, value_parser = name())]
+    pub bucket: Option<Name>,
     /// Count only primary replicas; with R + W > N, a read sees every write acknowledged before it
     #[arg(long, conflicts_with = "sloppy")]
     pub strict: bool,
@@ -32,17 +32,19 @@ pub struct KeyOptions {
     #[arg(long, conflicts_with = "sloppy")]
     pub no_sloppy: bool,
     /// Count the replicas of the server's zone or of the whole cluster: zone or cluster [default: the bucket's setting]
-    #[arg(long, conflicts_with = "n")]
+    #[arg(long)]
     pub locality: Option<Locality>,
 }
 
 impl KeyOptions {
+    pub fn bucket(&self) -> Name {
+        self.bucket.clone().unwrap_or_else(|| Name::new(DEFAULT_BUCKET))
+    }
+
     /// Returns the `--bucket` option to repeat in suggested commands.
     pub fn as_arguments(&self) -> String {
-        match self.bucket.is_default_bucket() {
-            true => String::new(),
-            false => format!(" --bucket {}", self.bucket.argument()),
-        }
+        let bucket = self.bucket();
+        if bucket.is_default_bucket() { String::new() } else { format!(" --bucket {}", bucket.argument()) }
     }
 
     /// `None` leaves the choice to the bucket.
@@ -55,14 +57,11 @@ impl KeyOptions {
     }
 }
 
-/// Applies [`KeyOptions`] to a client operation.
+/// Applies [`KeyOptions`] to a client operation, and calls each further setter whose value is `Some`.
 macro_rules! keyed {
-    ($operation:expr, $keyed:expr) => {{
-        let mut operation = $operation.bucket(&$keyed.bucket);
+    ($operation:expr, $keyed:expr, $($setter:ident = $value:expr),+) => {{
         let keyed = &$keyed;
-        if let Some(n) = keyed.n {
-            operation = operation.n(n);
-        }
+        let mut operation = $operation.bucket(keyed.bucket());
         if let Some(locality) = keyed.locality {
             operation = operation.locality(locality);
         }
@@ -72,19 +71,44 @@ macro_rules! keyed {
         if let Some(sloppy) = keyed.sloppiness() {
             operation = operation.sloppy(sloppy);
         }
+        $(if let Some(value) = $value {
+            operation = operation.$setter(value);
+        })+
         operation
     }};
 }
 pub(crate) use keyed;
 
+// What `write` and `delete` take after their own positional arguments.
 #[derive(Args, Clone, Debug)]
-pub struct WriteQuorum {
+pub struct WriteOptions {
+    /// Write quorum: replicas that must persist the write (a number, one, quorum or all)
+    #[arg(id = "w_position", value_name = "W")]
+    w_position: Option<QuorumSize>,
+    /// Cluster nodes: 1|host:port,2|host:port
+    #[arg(id = "servers_position", value_name = "SERVERS")]
+    pub servers: Option<String>,
     /// Write quorum: replicas that must persist the write (a number, one, quorum or all)
     #[arg(long, value_name = "W", conflicts_with = "w_position")]
-    pub w: Option<QuorumSize>,
+    w: Option<QuorumSize>,
     /// How many of the W replicas must be primaries
     #[arg(long, value_name = "PW")]
     pub pw: Option<QuorumSize>,
+    /// Use only the first N primary replicas; at most the bucket's n
+    #[arg(long, value_name = "N", conflicts_with = "locality")]
+    pub n: Option<u8>,
+    #[command(flatten)]
+    pub keyed: KeyOptions,
+}
+
+impl WriteOptions {
+    pub fn w(&self) -> Option<QuorumSize> {
+        self.w_position.or(self.w)
+    }
+
+    pub fn quorum<'a>(&'a self, key: &'a Name) -> QuorumRequest<'a> {
+        QuorumRequest { key, options: &self.keyed, n: self.n, replicas: self.w(), primaries: self.pw }
+    }
 }
 
 #[derive(Args, Debug)]

@@ -18,6 +18,7 @@ use crate::table::list;
 pub struct QuorumRequest<'a> {
     pub key: &'a Name,
     pub options: &'a KeyOptions,
+    pub n: Option<u8>,
     /// R or W.
     pub replicas: Option<QuorumSize>,
     /// PR or PW.
@@ -56,8 +57,8 @@ impl QuorumRequest<'_> {
         let ring = &report.ring;
         let options = self.options;
         let buckets = Buckets::resolve(report.buckets.settings.clone());
-        let bucket = buckets.settings(options.bucket.as_ref());
-        let n = options.n.or(bucket.n).map_or(ring.replication, |n| n.min(ring.replication));
+        let bucket = buckets.settings(options.bucket().as_ref());
+        let n = self.n.or(bucket.n).map_or(ring.replication, |n| n.min(ring.replication));
         if bucket.transactions {
             let weaker = match kind {
                 Kind::Read => Some("accept a possibly stale value with --r 1".into()),
@@ -72,7 +73,7 @@ impl QuorumRequest<'_> {
         let replicas = usize::from(self.replicas.unwrap_or(replicas).of(n));
         let primaries = usize::from(self.primaries.unwrap_or(primaries).of(n));
 
-        let partition = ring.partition_of(&Key::new(options.bucket.clone(), self.key.clone()));
+        let partition = ring.partition_of(&Key::new(options.bucket(), self.key.clone()));
         let assigned = ring.owners(partition).len().min(n.into());
         let up = assigned.saturating_sub(missing.len());
         let leased = up.saturating_sub(unleased.len());

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use clap::Args;
 use kv_cli_runtime::{CliError, Exit, Name, note};
 use kv_client::{QuorumSize, TypedRead as Found, TypedValue};
-use kv_json::collection::{Binary, CollectionJson};
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
@@ -50,6 +49,9 @@ pub struct Read {
     /// How many of the R replicas must be primaries
     #[arg(long, value_name = "PR")]
     pr: Option<QuorumSize>,
+    /// Use only the first N primary replicas; at most the bucket's n
+    #[arg(long, value_name = "N", conflicts_with = "locality")]
+    n: Option<u8>,
     #[command(flatten)]
     keyed: KeyOptions,
     /// Print the raw bytes, without escaping or a trailing newline
@@ -69,19 +71,10 @@ impl Read {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let start = Instant::now();
         let client = connection.connect(self.servers.as_deref()).await?;
-        let mut get = keyed!(client.get(&self.key), self.keyed);
-        if let Some(r) = self.r_position.or(self.r) {
-            get = get.r(r);
-        }
-        if let Some(pr) = self.pr {
-            get = get.pr(pr);
-        }
-        let request = QuorumRequest {
-            key: &self.key,
-            options: &self.keyed,
-            replicas: self.r_position.or(self.r),
-            primaries: self.pr,
-        };
+        let r = self.r_position.or(self.r);
+        let get = keyed!(client.get(&self.key), self.keyed, n = self.n, r = r, pr = self.pr);
+        let request =
+            QuorumRequest { key: &self.key, options: &self.keyed, n: self.n, replicas: r, primaries: self.pr };
         let cluster = connection.as_arguments(self.servers.as_deref());
         let found = get.typed().await.map_err(|error| request.advise(error, &client.ring(), &cluster))?;
         self.print(&found, start, output);
@@ -135,9 +128,6 @@ impl Read {
 fn printed(value: &TypedValue) -> Bytes {
     match value {
         TypedValue::String(value) => value.bytes.clone(),
-        TypedValue::Collection { contents, .. } => {
-            let json = contents.as_ref().map(|contents| CollectionJson(contents, Binary::Hex));
-            serde_json::to_vec(&json).expect("JSON serializes into memory").into()
-        }
+        collection => serde_json::to_vec(&json::StoredValue(collection)).expect("JSON serializes into memory").into(),
     }
 }

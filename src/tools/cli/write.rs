@@ -10,14 +10,13 @@ use clap::Args;
 use kv_admin::buckets::transactional;
 use kv_cli_runtime::duration::duration;
 use kv_cli_runtime::{CliError, Exit, Name};
-use kv_client::{BlindWrite, Context, QuorumSize, Written};
+use kv_client::{BlindWrite, Context, Written};
 use kv_core::sort::ColdSort;
 use serde_json::json;
 
 use crate::connection::ConnectOptions;
-use crate::options::{KeyOptions, WriteQuorum, keyed, name, path};
+use crate::options::{WriteOptions, keyed, name, path};
 use crate::output::Output;
-use crate::quorum::QuorumRequest;
 use crate::table::list;
 use crate::{json, read_first};
 
@@ -44,16 +43,8 @@ pub struct Write {
     /// Value, unless --file is given; put -- before a value that starts with a dash
     #[arg(required_unless_present = "file", conflicts_with = "file", allow_negative_numbers = true)]
     value: Option<OsString>,
-    /// Write quorum: replicas that must persist the write (a number, one, quorum or all)
-    #[arg(id = "w_position", value_name = "W")]
-    w_position: Option<QuorumSize>,
-    /// Cluster nodes: 1|host:port,2|host:port
-    #[arg(id = "servers_position", value_name = "SERVERS")]
-    pub servers: Option<String>,
     #[command(flatten)]
-    quorum: WriteQuorum,
-    #[command(flatten)]
-    keyed: KeyOptions,
+    pub options: WriteOptions,
     /// Read the value from a file, or from standard input with -
     #[arg(long, value_name = "FILE", value_parser = path())]
     file: Option<PathBuf>,
@@ -71,19 +62,22 @@ pub struct Write {
 impl Write {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let start = Instant::now();
+        let options = &self.options;
+        let bucket = options.keyed.bucket();
         let value = self.value()?;
-        let client = connection.connect(self.servers.as_deref()).await?;
+        let client = connection.connect(options.servers.as_deref()).await?;
         // A transactional bucket would refuse the context of the read after a concurrent write.
-        let overwrites = !self.sibling && transactional(&client, &self.keyed.bucket).is_some();
+        let overwrites = !self.sibling && transactional(&client, &bucket).is_some();
         let context = match (&self.context, self.sibling) {
             (Some(context), _) => Some(context.clone()),
             (None, true) => None,
             (None, false) => {
-                let read = read_first::read_current(&client, &self.key, &self.keyed.bucket).await?;
+                let read = read_first::read_current(&client, &self.key, &bucket).await?;
                 read.and_then(|read| read.context).filter(|_| !overwrites)
             }
         };
-        let mut put = keyed!(client.put(&self.key, value), self.keyed);
+        let put = client.put(&self.key, value);
+        let mut put = keyed!(put, options.keyed, n = options.n, w = options.w(), pw = options.pw, ttl = self.ttl);
         if let Some(context) = &context {
             put = put.context(context);
         } else if overwrites {
@@ -92,24 +86,9 @@ impl Write {
         if self.sibling {
             put = put.blind(BlindWrite::Sibling);
         }
-        if let Some(w) = self.w_position.or(self.quorum.w) {
-            put = put.w(w);
-        }
-        if let Some(pw) = self.quorum.pw {
-            put = put.pw(pw);
-        }
-        if let Some(ttl) = self.ttl {
-            put = put.ttl(ttl);
-        }
-        let request = QuorumRequest {
-            key: &self.key,
-            options: &self.keyed,
-            replicas: self.w_position.or(self.quorum.w),
-            primaries: self.quorum.pw,
-        };
-        let cluster = connection.as_arguments(self.servers.as_deref());
-        let written = put.await.map_err(|error| request.advise(error, &client.ring(), &cluster))?;
-        read_first::note_siblings(written.siblings, &self.key, &self.keyed, &cluster);
+        let cluster = connection.as_arguments(options.servers.as_deref());
+        let written = put.await.map_err(|error| options.quorum(&self.key).advise(error, &client.ring(), &cluster))?;
+        read_first::note_siblings(written.siblings, &self.key, &options.keyed, &cluster);
         print(&written, start, output);
         Ok(Exit::Done)
     }
@@ -123,7 +102,7 @@ impl Write {
             }
             false => std::fs::read(path),
         };
-        read.map_err(|error| CliError::File { path: path.display().to_string(), reason: error.to_string() })
+        read.map_err(|error| CliError::file(path, error))
     }
 }
 
