@@ -120,8 +120,8 @@ impl Command {
 pub fn execute(connection: ConnectOptions, mut output: Output, command: Command) -> std::process::ExitCode {
     let cluster = connection.as_arguments(command.servers());
     let outcome = block_on(Box::pin(run(connection, command, &mut output)));
-    let printed = output.print();
-    match outcome.and_then(|exit| printed.map(|()| exit)) {
+    let printed = output.flush();
+    match outcome.and_then(|exit| printed.map(|_| exit)) {
         Ok(exit) => exit.into(),
         Err(error) => {
             note(format_args!("error: {error}"));

@@ -150,7 +150,7 @@ impl ConnectOptions {
     /// Reads the file given with `--config`, if any.
     pub fn cluster_file(&self) -> Result<Option<ClusterFile>, CliError> {
         let Some(file) = &self.config else { return Ok(None) };
-        let (file, table) = shared(file)?;
+        let (file, table, addresses) = shared(file)?;
         let name = table.get("name").and_then(toml::Value::as_str);
         let name = name.ok_or_else(|| CliError::file(&file, "the cluster name is missing; add name = \"...\""))?.into();
         let ids = table["nodes"].as_array().into_iter().flatten().map(|node| {
@@ -158,7 +158,7 @@ impl ConnectOptions {
             id.ok_or_else(|| CliError::file(&file, "each [[nodes]] entry needs an id"))
         });
         let ids: Vec<i64> = ids.collect::<Result<_, _>>()?;
-        Ok(Some(ClusterFile { name, nodes: ids.into_iter().zip(nodes(&file, &table)?.unwrap_or_default()).collect() }))
+        Ok(Some(ClusterFile { name, nodes: ids.into_iter().zip(addresses).collect() }))
     }
 
     fn addresses(&self, position: Option<&str>, environment: Option<String>) -> Result<Vec<String>, CliError> {
@@ -178,32 +178,31 @@ impl ConnectOptions {
 }
 
 fn from_file(path: &Path) -> Result<Vec<String>, CliError> {
-    let seeds = parsed(path)?.remove("join").and_then(|seeds| seeds.try_into::<Vec<String>>().ok());
-    let (file, table) = match shared(path) {
-        Err(error) => return seeds.filter(|seeds| !seeds.is_empty()).ok_or(error),
-        Ok(found) => found,
-    };
-    Ok(nodes(&file, &table)?.unwrap_or_default())
+    let seeds = read_toml(path)?.remove("join").and_then(|seeds| seeds.try_into::<Vec<String>>().ok());
+    match shared(path) {
+        Ok((.., addresses)) => Ok(addresses),
+        Err(error) => seeds.filter(|seeds| !seeds.is_empty()).ok_or(error),
+    }
 }
 
-/// Finds the file with `[[nodes]]`: `path` itself, or the file that its `cluster` key names. Other keys are not
-/// validated.
-fn shared(path: &Path) -> Result<(PathBuf, toml::Table), CliError> {
-    let table = parsed(path)?;
-    if nodes(path, &table)?.is_some() {
-        return Ok((path.into(), table));
+/// Finds the file with `[[nodes]]`: `path` itself, or the file that its `cluster` key names. Also returns their
+/// addresses. Other keys are not validated.
+fn shared(path: &Path) -> Result<(PathBuf, toml::Table, Vec<String>), CliError> {
+    let table = read_toml(path)?;
+    if let Some(addresses) = nodes(path, &table)? {
+        return Ok((path.into(), table, addresses));
     }
     let cluster = table.get("cluster").and_then(toml::Value::as_str);
     if let Some(shared) = cluster.map(|cluster| resolve(path.parent().unwrap_or(path), Path::new(cluster))) {
-        let table = parsed(&shared)?;
-        if nodes(&shared, &table)?.is_some() {
-            return Ok((shared, table));
+        let table = read_toml(&shared)?;
+        if let Some(addresses) = nodes(&shared, &table)? {
+            return Ok((shared, table, addresses));
         }
     }
     Err(CliError::file(path, "expected [[nodes]] entries, or cluster = \"path\" naming a file that has them"))
 }
 
-fn parsed(path: &Path) -> Result<toml::Table, CliError> {
+pub fn read_toml(path: &Path) -> Result<toml::Table, CliError> {
     let text = kv_config::read_text(path).map_err(|error| CliError::file(path, error))?;
     text.parse().map_err(|error: toml::de::Error| CliError::file(path, error))
 }

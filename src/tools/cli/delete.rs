@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use kv_admin::buckets::{next_keys, transactional};
 use kv_admin::bulk_delete::{Keys, Request, Tally, listed};
-use kv_cli_runtime::{CliError, Exit, Interrupt, Name, count, note};
+use kv_cli_runtime::{CliError, Exit, Interrupt, Name, count, note, progress_style};
 use kv_client::{AnyRead, Client, Context};
 use serde_json::json;
 
@@ -189,7 +189,7 @@ async fn with_prefix(
 }
 
 async fn delete_many(client: Client, keys: Keys, command: Delete, output: &mut Output) -> Result<Exit, CliError> {
-    let style = ProgressStyle::with_template("{spinner} {human_pos} keys deleted").expect("a fixed template is valid");
+    let style = progress_style("{spinner} {human_pos} keys deleted");
     let mut tally = Tally { deleted: 0, absent: 0, bar: ProgressBar::new_spinner().with_style(style) };
     let bucket = command.options.keyed.bucket();
     let request: Request = Box::new(move |client, key, context| command.request(client, key, context));

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::connection::ConnectOptions;
 use crate::output::Output;
-use crate::table::{Table, bytes, store, uptime};
+use crate::table::{Table, bytes, hint_target, uptime};
 
 const AFTER_HELP: &str = "\
 While a node is down, other nodes store its writes as hints. When it returns they hand off the hints, limited by \
@@ -60,17 +60,14 @@ fn table(reports: &[(NodeId, HintsReport)]) -> Table {
     let mut table = Table::new(["FOR", "KEPT BY", "KEYS", "BYTES", "OLDEST"])
         .optional([("RATE", 1), ("MISSED", 2)])
         .required(["WAITING FOR"]);
-    let mut rows: Vec<(NodeId, NodeId, &HintReport)> = vec![];
+    let mut rows: Vec<(NodeId, &HintReport)> = vec![];
     for (node, report) in reports {
-        rows.extend(report.targets.iter().map(|target| (target.node, *node, target)));
+        rows.extend(report.targets.iter().map(|target| (*node, target)));
     }
-    rows.cold_sort_by_key(|(target, node, _)| (*target, *node));
-    for (target, node, report) in rows {
-        // A former member has no node ID.
-        let target =
-            if target == NodeId::NONE { format!("store {}", store(report.store)) } else { format!("node {target}") };
+    rows.cold_sort_by_key(|(node, report)| (report.node, *node));
+    for (node, report) in rows {
         table.row([
-            target,
+            hint_target(report),
             format!("node {node}"),
             report.keys.to_string(),
             bytes(report.bytes),

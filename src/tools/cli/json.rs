@@ -1,6 +1,6 @@
 //! Helpers for `--json` output.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use kv_client::{Context, TypedValue};
 use kv_json::collection::{Binary, CollectionJson};
@@ -35,8 +35,7 @@ pub fn context(context: Option<&Context>) -> serde_json::Value {
 
 /// Milliseconds since `start`, with microsecond precision.
 pub fn time_ms(start: Instant) -> serde_json::Value {
-    let elapsed: Duration = start.elapsed();
-    json!(elapsed.as_micros() as f64 / 1e3)
+    json!(start.elapsed().as_micros() as f64 / 1e3)
 }
 
 #[cfg(test)]

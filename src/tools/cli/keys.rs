@@ -61,10 +61,8 @@ impl Keys {
                 return Ok(Exit::Done);
             }
         }
-        match (self.count, output.is_json()) {
-            (false, _) => {}
-            (true, true) => output.json(&json!({ "bucket": self.bucket.as_json(), "keys": listed })),
-            (true, false) => output.line(listed),
+        if self.count {
+            output.json_or_line(&json!({ "bucket": self.bucket.as_json(), "keys": listed }), listed);
         }
         Ok(Exit::Done)
     }

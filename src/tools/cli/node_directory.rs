@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use kv_cli_runtime::CliError;
 
+use crate::connection::read_toml;
+
 const NODE_FILE: &str = "node.toml";
 
 /// Such as `dump.kv`.
@@ -31,8 +33,7 @@ impl NodeDirectory {
 
     pub fn address(&self) -> Result<String, CliError> {
         let file = self.0.join(NODE_FILE);
-        let text = kv_config::read_text(&file).map_err(|error| CliError::file(&file, error))?;
-        let table = text.parse::<toml::Table>().map_err(|error| CliError::file(&file, error))?;
+        let table = read_toml(&file)?;
         let listen = table.get("listen").and_then(toml::Value::as_str);
         let listen = listen.ok_or_else(|| CliError::file(&file, "it has no listen address; restart the server"))?;
         Ok(match listen.parse() {

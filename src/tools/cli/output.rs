@@ -50,6 +50,11 @@ impl Output {
         self.json
     }
 
+    /// Whether a view can be redrawn in place.
+    pub fn is_live(&self) -> bool {
+        self.terminal && !self.json
+    }
+
     /// Appends bytes without escaping.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
@@ -118,6 +123,11 @@ impl Output {
         self.bytes(b"\n");
     }
 
+    /// Appends the document with `--json`, and otherwise the line.
+    pub fn json_or_line(&mut self, document: &impl Serialize, line: impl fmt::Display) {
+        if self.json { self.json(document) } else { self.line(line) }
+    }
+
     /// Appends a single-line JSON document, for streaming output.
     pub fn json_line(&mut self, document: &serde_json::Value) {
         self.bytes(text::json(&document.to_string()).as_bytes());
@@ -139,10 +149,6 @@ impl Output {
     #[cfg(test)]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.bytes).into_owned()
-    }
-
-    pub fn print(mut self) -> Result<(), CliError> {
-        self.flush().map(drop)
     }
 }
 

@@ -119,11 +119,8 @@ impl Shards {
             return Ok(Exit::Usage);
         }
         resharding::send(client, bucket, command).await?;
-        if output.is_json() {
-            output.json(&json!({ "bucket": bucket, "held_shards": outcome }));
-        } else {
-            output.line(format_args!("the shards are {outcome}; `kv-cli{cluster} cluster status` shows the next step"));
-        }
+        let line = format!("the shards are {outcome}; `kv-cli{cluster} cluster status` shows the next step");
+        output.json_or_line(&json!({ "bucket": bucket, "held_shards": outcome }), line);
         Ok(Exit::Done)
     }
 }
@@ -132,13 +129,11 @@ impl Shards {
 async fn count_cross_slot(client: &Client, bucket: &str) -> Result<(u64, bool), ClientError> {
     let responses = ask_all(client, Inspect::Stats).await?;
     // Every replica has the bucket's count.
-    let mut highest = 0;
-    for (_, response) in &responses {
-        if let Ok(Inspection::Stats(stats)) = response {
-            highest = highest.max(stats.cross_slot.get(bucket).copied().unwrap_or(0));
-        }
-    }
-    Ok((highest, responses.iter().all(|(_, response)| response.is_ok())))
+    let counts = responses.iter().filter_map(|(_, response)| match response {
+        Ok(Inspection::Stats(stats)) => stats.cross_slot.get(bucket).copied(),
+        _ => None,
+    });
+    Ok((counts.max().unwrap_or(0), responses.iter().all(|(_, response)| response.is_ok())))
 }
 
 fn table(shards: &[ShardReport]) -> Table {

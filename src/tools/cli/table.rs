@@ -5,7 +5,9 @@ use std::fmt;
 
 use comfy_table::{ColumnConstraint, presets};
 use kv_cli_runtime::text;
-use kv_core::id::StoreId;
+use kv_core::id::{NodeId, StoreId};
+use kv_diagnostics::advice::format::join;
+use kv_wire::report::HintReport;
 
 pub use kv_cli_runtime::text::bytes;
 pub use kv_diagnostics::advice::format::{micros, millis, uptime};
@@ -108,12 +110,14 @@ pub fn store(store: StoreId) -> String {
     store.to_string()[..8].to_string()
 }
 
+/// Names the target of hints. A former member has no node ID.
+pub fn hint_target(report: &HintReport) -> String {
+    if report.node == NodeId::NONE { format!("store {}", store(report.store)) } else { format!("node {}", report.node) }
+}
+
 /// Joins items with commas. An empty list is `-`.
 pub fn list<T: fmt::Display>(items: &[T]) -> String {
-    match items {
-        [] => "-".into(),
-        items => items.iter().map(T::to_string).collect::<Vec<_>>().join(", "),
-    }
+    if items.is_empty() { "-".into() } else { join(items, ", ") }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use clap::Args;
 use kv_admin::members::{ask_all, failure_reason};
-use kv_cli_runtime::{CliError, Exit, Name, note};
+use kv_cli_runtime::{CliError, Exit, Name, count, note};
 use kv_client::ClientError;
 use kv_core::id::NodeId;
 use kv_core::ring::Member;
@@ -114,15 +114,14 @@ fn reasons(reports: &[&TombstonesReport]) -> Vec<String> {
     }
     let mut blocked: Vec<_> = blocked.into_iter().collect();
     blocked.cold_sort_by_key(|(reason, partitions)| (std::cmp::Reverse(*partitions), *reason));
-    let blocks = blocked.into_iter().map(|(reason, partitions)| {
-        let ending = if partitions == 1 { "" } else { "s" };
-        format!("reaping is blocked in {partitions} partition{ending}: {reason}")
-    });
-    let differs = differing.into_iter().map(|(node, keys)| {
-        let ending = if keys == 1 { "" } else { "s" };
-        format!("node {node} has a different version of {keys} key{ending}: waiting for repair")
-    });
-    blocks.chain(differs).collect()
+    let mut lines = vec![];
+    for (reason, partitions) in blocked {
+        lines.push(format!("reaping is blocked in {}: {reason}", count(partitions, "partition")));
+    }
+    for (node, keys) in differing {
+        lines.push(format!("node {node} has a different version of {}: waiting for repair", count(keys, "key")));
+    }
+    lines
 }
 
 #[cfg(test)]

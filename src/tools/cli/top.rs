@@ -1,6 +1,6 @@
 //! `kv-cli top`: a live view of the cluster's workload.
 
-use std::io::{self, IsTerminal};
+use std::io;
 use std::time::Duration;
 
 use clap::Args;
@@ -53,7 +53,7 @@ impl Top {
     }
 
     async fn watch(&self, client: &Client, output: &mut Output) -> Result<(), CliError> {
-        let is_live = self.count.is_none() && !output.is_json() && io::stdout().is_terminal();
+        let is_live = self.count.is_none() && output.is_live();
         // The nodes start to sample with this request.
         fetch(client).await?;
         for view in 0..self.count.unwrap_or(if is_live { u64::MAX } else { 1 }) {

@@ -107,16 +107,13 @@ impl Write {
 }
 
 fn print(written: &Written, start: Instant, output: &mut Output) {
-    if output.is_json() {
-        output.json(&json!({
-            "context": json::context(Some(&written.context)),
-            "siblings": written.siblings,
-            "replicas": written.replicas,
-            "time_ms": json::time_ms(start),
-        }));
-    } else {
-        output.line(format_args!("written, held by node {}", holders(written)));
-    }
+    let document = json!({
+        "context": json::context(Some(&written.context)),
+        "siblings": written.siblings,
+        "replicas": written.replicas,
+        "time_ms": json::time_ms(start),
+    });
+    output.json_or_line(&document, format_args!("written, held by node {}", holders(written)));
 }
 
 /// Lists the nodes that acknowledged a write, sorted by ID rather than by response order.

@@ -15,6 +15,6 @@ pub use exit::{CliError, Exit, is_transient};
 pub use in_flight::{InFlight, MAX_IN_FLIGHT};
 pub use interrupt::Interrupt;
 pub use name::Name;
-pub use progress::Progress;
+pub use progress::{Progress, progress_style};
 pub use runtime::{CliFuture, block_on, now_ms, run_blocking};
 pub use text::{count, note, quoted};

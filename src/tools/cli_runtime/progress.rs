@@ -47,9 +47,8 @@ impl Progress {
     }
 
     fn new(bar: ProgressBar, template: &str) -> Progress {
-        let style = ProgressStyle::with_template(template).expect("a fixed template is valid");
         let began = Instant::now();
-        Progress { bar: bar.with_style(style), began, updated: began, keys: 0, bytes: 0 }
+        Progress { bar: bar.with_style(progress_style(template)), began, updated: began, keys: 0, bytes: 0 }
     }
 
     /// Moves the bar to `position` of `length`, and adds `keys` and `bytes` to the totals.
@@ -109,4 +108,8 @@ impl fmt::Display for Progress {
         let seconds = self.began.elapsed().as_secs_f64();
         write!(f, "{}, {} in {seconds:.1} s", count(self.keys, "key"), HumanBytes(self.bytes))
     }
+}
+
+pub fn progress_style(template: &str) -> ProgressStyle {
+    ProgressStyle::with_template(template).expect("a fixed template is valid")
 }

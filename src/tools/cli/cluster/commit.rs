@@ -88,14 +88,8 @@ impl Commit {
             recovery::losses(&changes.client, ClientRequest::AcceptLoss(losses.clone())).await?;
         }
         if !has_plan {
-            if output.is_json() {
-                output.json(&json!({ "accepted_losses": losses }));
-            } else {
-                output.line(format_args!(
-                    "the loss is accepted; `kv-cli{} cluster status` shows progress",
-                    changes.cluster
-                ));
-            }
+            let line = format!("the loss is accepted; `kv-cli{} cluster status` shows progress", changes.cluster);
+            output.json_or_line(&json!({ "accepted_losses": losses }), line);
             return Ok(Exit::Done);
         }
         let version = planned.plan.version;

@@ -113,11 +113,6 @@ async fn find_obstacle(client: &Client, node: NodeId) -> Result<Option<String>, 
 }
 
 fn print(node: NodeId, cordons: &Cordons, output: &mut Output) {
-    if output.is_json() {
-        output.json(&json!({ "cordoned": cordons.nodes }));
-    } else if cordons.nodes.contains(&node) {
-        output.line(format_args!("node {node} is cordoned"));
-    } else {
-        output.line(format_args!("node {node} is not cordoned"));
-    }
+    let state = if cordons.nodes.contains(&node) { "cordoned" } else { "not cordoned" };
+    output.json_or_line(&json!({ "cordoned": cordons.nodes }), format_args!("node {node} is {state}"));
 }

@@ -59,11 +59,8 @@ impl Forget {
         let ChangeAnswer::Forgotten { store, node } = forget(&changes, selected).await? else {
             return Err(CliError::unexpected_response());
         };
-        if output.is_json() {
-            output.json(&json!({ "forgotten": store.to_string(), "node": node }));
-        } else {
-            output.line(format_args!("store {store} of node {node} is forgotten"));
-        }
+        let document = json!({ "forgotten": store.to_string(), "node": node });
+        output.json_or_line(&document, format_args!("store {store} of node {node} is forgotten"));
         Ok(Exit::Done)
     }
 }

@@ -12,7 +12,6 @@ use serde_json::json;
 
 use crate::connection::ConnectOptions;
 use crate::output::Output;
-use crate::rebalance::client::RebalanceClient;
 use crate::table::bytes;
 
 const AFTER_HELP: &str = "\
@@ -54,7 +53,7 @@ impl FromStr for Limit {
 
 impl Rate {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
-        let RebalanceClient { client, .. } = RebalanceClient::connect(&connection).await?;
+        let client = connection.connect(None).await?;
         let tree = Tree { client: &client, sync: true };
         let mut record = tree.read::<RateLimits>(RateLimits::PATH).await?.unwrap_or_default();
         let old = record.value;

@@ -3,7 +3,7 @@
 use clap::Args;
 use kv_cli_runtime::{CliError, Exit, note};
 use kv_core::ring::change::Direction;
-use kv_wire::change::{ChangeAnswer, ChangeReport, ChangeRequest};
+use kv_wire::change::{ChangeAnswer, ChangeRequest};
 use serde_json::json;
 
 use crate::confirm;
@@ -49,19 +49,12 @@ impl TurnBack {
             }
         }
         let number = change.number;
-        let turned = match changes.ask(ChangeRequest::TurnBack { number }).await? {
-            ChangeAnswer::Change(Some(turned)) => turned,
-            _ => return Err(CliError::unexpected_response()),
+        let ChangeAnswer::Change(Some(turned)) = changes.ask(ChangeRequest::TurnBack { number }).await? else {
+            return Err(CliError::unexpected_response());
         };
-        print(number, &turned, &changes.cluster, output);
+        let has_ended = turned.number != number || turned.ended_ms.is_some();
+        let line = format!("rolling back rebalance {number}; `kv-cli{} cluster watch` shows progress", changes.cluster);
+        output.json_or_line(&json!({ "turned_back": number, "ended": has_ended }), line);
         Ok(Exit::Done)
-    }
-}
-
-fn print(number: u64, turned: &ChangeReport, cluster: &str, output: &mut Output) {
-    if output.is_json() {
-        output.json(&json!({ "turned_back": number, "ended": turned.number != number || turned.ended_ms.is_some() }));
-    } else {
-        output.line(format_args!("rolling back rebalance {number}; `kv-cli{cluster} cluster watch` shows progress"));
     }
 }

@@ -8,6 +8,7 @@ use kv_core::sort::ColdSort;
 use kv_wire::change::WaitingReport;
 
 use super::names::Names;
+use crate::table::list;
 
 /// The most partition numbers to list per reason.
 const NAMED_MAX: usize = 4;
@@ -29,8 +30,7 @@ pub fn lines(waiting: &[WaitingReport], left_off: u32, names: &Names) -> Vec<Str
 }
 
 fn subject(partitions: &[Partition]) -> String {
-    let named: Vec<String> = partitions.iter().take(NAMED_MAX).map(Partition::to_string).collect();
-    let named = named.join(", ");
+    let named = list(&partitions[..partitions.len().min(NAMED_MAX)]);
     match partitions.len() {
         1 => format!("partition {named} waits"),
         count if count > NAMED_MAX => format!("{count} partitions ({named}, ...) wait"),

@@ -58,33 +58,23 @@ pub fn events<'a>(path: &'a str, before: Option<&'a Watched>, now: &'a Watched) 
 }
 
 impl Event<'_> {
-    fn word(&self) -> &'static str {
+    /// What has happened, to which path, and the znode if the event has its state.
+    fn parts(&self) -> (&'static str, &str, Option<&WatchedNode>) {
         match self {
-            Event::Found(_) => "found",
-            Event::NotFound(_) => "not found",
-            Event::Created(_) => "created",
-            Event::Set(_) => "set",
-            Event::Deleted(_) => "deleted",
-            Event::ChildAdded(_) => "child",
-            Event::ChildRemoved(_) => "child gone",
-        }
-    }
-
-    fn path(&self) -> &str {
-        match self {
-            Event::Found(node) | Event::Created(node) | Event::Set(node) => &node.path,
-            Event::NotFound(path) | Event::Deleted(path) => path,
-            Event::ChildAdded(path) | Event::ChildRemoved(path) => path,
+            Event::Found(node) => ("found", &node.path, Some(node)),
+            Event::NotFound(path) => ("not found", path, None),
+            Event::Created(node) => ("created", &node.path, Some(node)),
+            Event::Set(node) => ("set", &node.path, Some(node)),
+            Event::Deleted(path) => ("deleted", path, None),
+            Event::ChildAdded(path) => ("child", path, None),
+            Event::ChildRemoved(path) => ("child gone", path, None),
         }
     }
 
     pub fn print(&self, revision: u64, output: &mut Output) {
-        let node = match self {
-            Event::Found(node) | Event::Created(node) | Event::Set(node) => Some(node),
-            _ => None,
-        };
+        let (word, path, node) = self.parts();
         if output.is_json() {
-            let mut document = json!({ "change": self.word(), "path": self.path(), "revision": revision });
+            let mut document = json!({ "change": word, "path": path, "revision": revision });
             if let Some(node) = node {
                 document["stat"] = json!(node.stat);
                 document["data"] = json!(node.data.as_ref().map(|data| json::bytes(data)));
@@ -95,7 +85,7 @@ impl Event<'_> {
             let data = node.data.as_ref().map(|data| format!(": {}", data::brief(data)));
             format!(", version {}{}", node.stat.version, data.unwrap_or_default())
         });
-        output.line(format_args!("{} {}{}", self.word(), self.path(), about.unwrap_or_default()));
+        output.line(format_args!("{word} {path}{}", about.unwrap_or_default()));
     }
 }
 
@@ -118,7 +108,7 @@ mod tests {
     }
 
     fn shown(before: Option<&Watched>, now: &Watched) -> Vec<String> {
-        events("/a", before, now).iter().map(|change| format!("{} {}", change.word(), change.path())).collect()
+        events("/a", before, now).iter().map(Event::parts).map(|(word, path, _)| format!("{word} {path}")).collect()
     }
 
     #[test]

@@ -74,11 +74,8 @@ impl Delete {
         let client = connection.connect(None).await?;
         let delete = TreeRequest::Delete { path: self.path.clone(), expected: self.expected };
         let TreeAnswer::Deleted = client.tree(delete).await? else { return Err(CliError::unexpected_response()) };
-        if output.is_json() {
-            output.json(&json!({ "path": self.path, "deleted": true }));
-        } else {
-            output.line(format_args!("deleted {}", self.path));
-        }
+        let document = json!({ "path": self.path, "deleted": true });
+        output.json_or_line(&document, format_args!("deleted {}", self.path));
         Ok(Exit::Done)
     }
 }

@@ -21,11 +21,8 @@ pub fn guard(path: &str, force: bool) -> Result<(), CliError> {
 
 pub fn print_written(answer: TreeAnswer, verb: &str, output: &mut Output) -> Result<(String, NodeStat), CliError> {
     let TreeAnswer::Written { path, stat } = answer else { return Err(CliError::unexpected_response()) };
-    if output.is_json() {
-        output.json(&json!({ "path": path, "stat": stat }));
-    } else {
-        output.line(format_args!("{verb} {path}, version {}", stat.version));
-    }
+    let document = json!({ "path": path, "stat": stat });
+    output.json_or_line(&document, format_args!("{verb} {path}, version {}", stat.version));
     Ok((path, stat))
 }
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget};
+use kv_cli_runtime::progress_style;
 use kv_core::id::NodeId;
 
 use super::progress::RepairProgress;
@@ -21,8 +22,8 @@ impl Bars {
     pub fn show(&mut self, progress: &RepairProgress) {
         for (node, report) in progress.reports() {
             let bar = self.nodes.entry(node).or_insert_with(|| {
-                let style = ProgressStyle::with_template("{prefix:10} {wide_bar} {pos:>6}/{len} {msg}");
-                self.all.add(ProgressBar::new(0).with_style(style.expect("a fixed template is valid")))
+                let style = progress_style("{prefix:10} {wide_bar} {pos:>6}/{len} {msg}");
+                self.all.add(ProgressBar::new(0).with_style(style))
             });
             bar.set_prefix(format!("node {node}"));
             bar.set_length(report.pairs);
@@ -30,8 +31,10 @@ impl Bars {
             bar.set_message(format!("{} in, {} out, {}", report.received, report.sent, bytes(report.bytes)));
         }
     }
+}
 
-    pub fn end(&self) {
+impl Drop for Bars {
+    fn drop(&mut self) {
         // Clearing fails only if the terminal is gone.
         let _ = self.all.clear();
     }

@@ -3,14 +3,12 @@
 mod bars;
 mod progress;
 
-use std::io::IsTerminal;
-use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
 use kv_admin::members::{ask_all, failure_reason};
-use kv_cli_runtime::{CliError, Exit, Name, note};
+use kv_cli_runtime::{CliError, Exit, Interrupt, Name, note};
 use kv_client::Client;
 use kv_core::id::NodeId;
 use kv_wire::report::{Inspect, Inspection};
@@ -53,17 +51,14 @@ impl Repair {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let client = connection.connect(None).await?;
         let (nodes, missing) = self.start(&client).await?;
-        let mut interrupt = pin!(tokio::signal::ctrl_c());
-        let mut bars = (!output.is_json() && std::io::stdout().is_terminal()).then(Bars::new);
+        let mut interrupt = Interrupt::ctrl_c()?;
+        let mut bars = output.is_live().then(Bars::new);
         let mut progress = RepairProgress::begin(nodes);
         let mut shown = None;
         loop {
             tokio::select! {
                 biased;
-                interrupted = &mut interrupt => {
-                    bars.iter().for_each(Bars::end);
-                    return interrupted.map(|()| Exit::Interrupted).map_err(CliError::Runtime);
-                }
+                exit = interrupt.recv() => return Ok(exit),
                 () = progress.refresh(&client) => {}
             }
             if progress.is_over() {
@@ -81,7 +76,7 @@ impl Repair {
             }
             sleep(POLL_INTERVAL).await;
         }
-        bars.iter().for_each(Bars::end);
+        drop(bars);
         match output.is_json() {
             true => output.json_line(&progress.as_json()),
             false => output.line(progress.summary()),

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
-use kv_cli_runtime::text;
+use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget};
+use kv_cli_runtime::{progress_style, text};
 use kv_core::id::StoreId;
 use kv_wire::change::StoreProgress;
 
@@ -24,8 +24,8 @@ pub struct Bars {
 impl Bars {
     pub fn new() -> Bars {
         let all = MultiProgress::with_draw_target(ProgressDrawTarget::stdout());
-        let total = all.add(ProgressBar::new(0).with_style(style("{prefix}\n{wide_bar} {pos}/{len}\n{msg}")));
-        let waits = all.add(ProgressBar::new(0).with_style(style("{msg}")));
+        let total = all.add(ProgressBar::new(0).with_style(progress_style("{prefix}\n{wide_bar} {pos}/{len}\n{msg}")));
+        let waits = all.add(ProgressBar::new(0).with_style(progress_style("{msg}")));
         Bars { all, total, stores: BTreeMap::new(), waits }
     }
 
@@ -56,7 +56,7 @@ impl Bars {
             return;
         }
         let bar = self.stores.entry(of).or_insert_with(|| {
-            let bar = ProgressBar::new(0).with_style(style("{prefix:24} {wide_bar} {pos:>6}/{len} {msg}"));
+            let bar = ProgressBar::new(0).with_style(progress_style("{prefix:24} {wide_bar} {pos:>6}/{len} {msg}"));
             self.all.insert_before(&self.waits, bar)
         });
         bar.set_prefix(prefix.to_string());
@@ -64,13 +64,11 @@ impl Bars {
         bar.set_position(u64::from(done));
         bar.set_message(message.to_string());
     }
+}
 
-    pub fn end(&self) {
+impl Drop for Bars {
+    fn drop(&mut self) {
         // Clearing fails only if the terminal is gone.
         let _ = self.all.clear();
     }
-}
-
-fn style(template: &str) -> ProgressStyle {
-    ProgressStyle::with_template(template).expect("a fixed template is valid")
 }

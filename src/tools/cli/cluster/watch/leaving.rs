@@ -6,7 +6,7 @@ use kv_core::id::NodeId;
 use kv_wire::change::ChangeReport;
 use kv_wire::report::{HintReport, HintsReport, Inspect, Inspection};
 
-use crate::table::store;
+use crate::table::hint_target;
 
 /// Explains why a rebalance is still running after all partitions have moved: a leaving node has not yet confirmed that
 /// its data directory can be discarded.
@@ -28,11 +28,7 @@ pub async fn reasons(client: &Client, change: &ChangeReport) -> Vec<String> {
 fn kept(node: NodeId, report: &HintsReport) -> Vec<String> {
     let kept = |hint: &HintReport| {
         let HintReport { keys, waiting, .. } = hint;
-        // A former member has no node ID.
-        let target = match hint.node {
-            NodeId::NONE => format!("store {}", store(hint.store)),
-            node => format!("node {node}"),
-        };
+        let target = hint_target(hint);
         let why = waiting.as_deref().map_or_else(String::new, |why| format!(": {why}"));
         match keys {
             0 => format!("node {node} has yet to hand off the list of partitions that {target} missed{why}"),

@@ -8,12 +8,10 @@ mod outcome;
 mod snapshot;
 mod transfers;
 
-use std::io::IsTerminal;
-use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use kv_cli_runtime::{CliError, Exit, note};
+use kv_cli_runtime::{CliError, Exit, Interrupt, note};
 use tokio::time::sleep;
 
 use self::bars::Bars;
@@ -50,26 +48,23 @@ impl Watch {
     /// Reports the most recent rebalance if none is running.
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let changes = RebalanceClient::connect(&connection).await?;
-        let mut interrupt = pin!(tokio::signal::ctrl_c());
-        let mut view = View::new(output.is_json());
+        let mut interrupt = Interrupt::ctrl_c()?;
+        let mut bars = output.is_live().then(Bars::new);
         let mut poller = Poller { changes, eta: Eta::default(), number: None, answered: Instant::now(), warned: false };
         loop {
             let snapshot = tokio::select! {
                 biased;
-                interrupted = &mut interrupt => {
-                    view.end();
-                    return interrupted.map(|()| Exit::Interrupted).map_err(CliError::Runtime);
-                }
-                snapshot = poller.next() => snapshot,
+                exit = interrupt.recv() => return Ok(exit),
+                snapshot = poller.next() => snapshot?,
             };
-            let Some(snapshot) = snapshot.inspect_err(|_| view.end())? else {
+            let Some(snapshot) = snapshot else {
                 note("no rebalance was ever committed");
                 return Ok(Exit::NotFound);
             };
             let outcome = outcome(poller.number, &snapshot.change);
             poller.number = Some(snapshot.change.number);
             if let Some(Outcome { message, exit }) = outcome {
-                view.end();
+                drop(bars);
                 await_promotions(&poller.changes.client).await;
                 match output.is_json() {
                     true => output.json_line(&snapshot.as_json()),
@@ -77,7 +72,11 @@ impl Watch {
                 }
                 return Ok(exit);
             }
-            view.show(&snapshot, output);
+            match &mut bars {
+                Some(bars) => bars.show(&snapshot),
+                None if output.is_json() => output.json_line(&snapshot.as_json()),
+                None => output.line(line::line(&snapshot)),
+            }
             if !output.flush()? {
                 return Ok(Exit::Interrupted);
             }
@@ -122,29 +121,4 @@ impl Poller {
 
 fn is_retryable(error: &CliError) -> bool {
     matches!(error, CliError::Client(error) if error.retryable())
-}
-
-enum View {
-    Bars(Bars),
-    Lines,
-}
-
-impl View {
-    fn new(json: bool) -> View {
-        if !json && std::io::stdout().is_terminal() { View::Bars(Bars::new()) } else { View::Lines }
-    }
-
-    fn show(&mut self, snapshot: &Snapshot, output: &mut Output) {
-        match self {
-            View::Bars(bars) => bars.show(snapshot),
-            View::Lines if output.is_json() => output.json_line(&snapshot.as_json()),
-            View::Lines => output.line(line::line(snapshot)),
-        }
-    }
-
-    fn end(&mut self) {
-        if let View::Bars(bars) = self {
-            bars.end();
-        }
-    }
 }

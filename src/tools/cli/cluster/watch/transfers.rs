@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kv_admin::members::ask_briefly;
+use kv_cli_runtime::count;
 use kv_client::Client;
 use kv_core::id::NodeId;
 use kv_wire::report::{Inspect, Inspection, StatsReport, TransferPhase, TransferReport, TransfersReport};
@@ -34,9 +35,7 @@ pub fn speed(report: &TransfersReport) -> Option<String> {
     let rate = sum(|transfer| transfer.bytes_per_s);
     let missing = sum(|transfer| transfer.bytes_expected.saturating_sub(transfer.bytes));
     let left = missing.checked_div(rate).map(|seconds| format!(", {} left", uptime(seconds)));
-    let partitions = if copied.len() == 1 { "partition" } else { "partitions" };
-    let rate = bytes(rate);
-    Some(format!("{} {partitions} at {rate}/s{}", copied.len(), left.unwrap_or_default()))
+    Some(format!("{} at {}/s{}", count(copied.len(), "partition"), bytes(rate), left.unwrap_or_default()))
 }
 
 /// Returns one line for each reason why the node's transfers are blocked.
