@@ -152,7 +152,7 @@ impl EraWriter {
             }
             head_failures.record(session, self.write_head().await);
             record_failures.record(session, self.report_window().await);
-            if let Some(error) = session.take_fatal_error() {
+            if let Some(error) = session.fatal_error.take() {
                 return Err(error);
             }
             session.next_round().await;

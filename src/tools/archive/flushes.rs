@@ -97,7 +97,9 @@ fn any_precedes(first: &[&Part], second: &[&Part]) -> bool {
 }
 
 impl<'a> Planner<'a> {
-    pub(crate) async fn undo_last_flush(&self, era: &'a Era) -> Result<Result<Plan<'a>, Damaged>, CliError> {
+    /// For the last flush until `at_ms`.
+    pub async fn before_flush(&self) -> Result<Result<Plan<'a>, Damaged>, CliError> {
+        let era = self.choose_era()?;
         let found = match self.find_flushes(era).await? {
             Ok(found) => found,
             Err(damaged) => return Ok(Err(damaged)),

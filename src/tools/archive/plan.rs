@@ -11,7 +11,7 @@ use kv_core::mutant;
 use crate::era::Era;
 use crate::index::Chain;
 use crate::ordinary::had_no_ordinary_keys;
-use crate::replay::{Damaged, Target};
+use crate::replay::Target;
 use crate::time::format_ms;
 
 pub struct Planner<'a> {
@@ -83,11 +83,6 @@ impl<'a> Planner<'a> {
         Ok(plan)
     }
 
-    /// For the last flush until `at_ms`.
-    pub async fn before_flush(&self) -> Result<Result<Plan<'a>, Damaged>, CliError> {
-        self.undo_last_flush(self.choose_era()?).await
-    }
-
     pub(crate) fn includes(&self, bucket: &str) -> bool {
         self.bucket.is_none_or(|wanted| wanted == bucket)
     }
@@ -96,7 +91,7 @@ impl<'a> Planner<'a> {
         self.eras.last().expect("an archive has an era")
     }
 
-    fn choose_era(&self) -> Result<&'a Era, CliError> {
+    pub(crate) fn choose_era(&self) -> Result<&'a Era, CliError> {
         if let Some(bucket) = self.bucket
             && self.eras.iter().all(|era| era.index.damage.is_empty() && !era.index.lists(bucket))
         {

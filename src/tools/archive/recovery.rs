@@ -13,7 +13,6 @@ use kv_backup::place::Place;
 use kv_backup::rescue::{Contents, Destination, ReadPage};
 use kv_backup::staging::Staging;
 use kv_backup::stored::StoredBackup;
-use kv_cli_runtime::page_file::describe_temporary_error;
 use kv_cli_runtime::{CliError, Interrupt, Progress, note, now_ms};
 use kv_node::groups::BackupSource;
 use kv_storage::Engine;
@@ -24,31 +23,8 @@ use crate::index::{BadFiles, Chain};
 use crate::plan::{Plan, Planner};
 use crate::present::{LAG, Listed};
 use crate::replay::{ChainReplay, Damaged, ReplayedShard};
-use crate::time::{self, PointInTime, format_ms};
-
-/// What `--at` asks for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Moment {
-    /// The end of the archive.
-    Latest,
-    /// A state with every write that was acknowledged before the command.
-    Now,
-    At(u64),
-    /// A time that was computed from this machine's clock.
-    Ago(u64),
-}
-
-impl Moment {
-    pub fn parse(text: &str) -> Result<Moment, String> {
-        let lowercase = text.trim().to_ascii_lowercase();
-        Ok(match time::parse(text)? {
-            PointInTime::Latest => Moment::Latest,
-            PointInTime::UnixMs(_) if lowercase == "now" => Moment::Now,
-            PointInTime::UnixMs(time_ms) if lowercase.ends_with("ago") => Moment::Ago(time_ms),
-            PointInTime::UnixMs(time_ms) => Moment::At(time_ms),
-        })
-    }
-}
+pub use crate::time::Moment;
+use crate::time::format_ms;
 
 pub struct Recovery<'a> {
     pub place: Place,
@@ -86,17 +62,19 @@ struct Replayed {
 
 impl Recovery<'_> {
     pub async fn run(&self) -> Result<Recovered, CliError> {
-        let temporary = |error| CliError::Usage(describe_temporary_error(error));
-        let directory = Staging::begin(&env::temp_dir().join("backup"), ".kv-replay-").map_err(temporary)?;
-        fs::create_dir(directory.content()).map_err(temporary)?;
+        let directory =
+            Staging::begin(&env::temp_dir().join("backup"), ".kv-replay-").map_err(CliError::temporary_file)?;
+        fs::create_dir(directory.content()).map_err(CliError::temporary_file)?;
         let scratch = directory.content().join("scratch");
         let path = directory.content().join("backup");
 
         let Replayed { contents, time_ms, era, damage, buckets } =
             Interrupt::listen()?.cancels(self.replay(&scratch)).await?;
         Destination::begin(Place::open(&path)?, Codec::default())?.write(contents).await?;
-        fs::remove_dir_all(scratch).map_err(temporary)?;
-        let backup = StoredBackup::open(&path, &Codec::default()).await?.shown_as(self.place.path.clone());
+        fs::remove_dir_all(scratch).map_err(CliError::temporary_file)?;
+        let mut backup = StoredBackup::open(&path, &Codec::default()).await?;
+        // The temporary path means nothing to the user.
+        backup.path = self.place.path.clone();
         Ok(Recovered { backup, time_ms, era, damage, buckets, _directory: directory })
     }
 
@@ -199,7 +177,7 @@ impl Recovery<'_> {
         let metadata = root.read_encoded(&catalog.metadata).await?;
         let metadata = metadata.and_then(|text| serde_json::from_slice::<Metadata>(&text).ok());
         let mut metadata = metadata.unwrap_or_else(|| {
-            manifest.add_gap(Gap::in_metadata(format!("{} is missing or damaged", catalog.metadata)));
+            manifest.gaps.push(Gap::in_metadata(format!("{} is missing or damaged", catalog.metadata)));
             Metadata::default()
         });
 
@@ -228,9 +206,7 @@ impl Recovery<'_> {
         if plan.may_be_flushall {
             self.add_flushed_databases(plan, &manifest).await?;
         }
-        for gap in plan.gaps.drain(..) {
-            manifest.add_gap(gap);
-        }
+        manifest.gaps.append(&mut plan.gaps);
         Ok(Contents { manifest, metadata, sources, other_keys })
     }
 }

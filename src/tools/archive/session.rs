@@ -53,7 +53,7 @@ pub struct Session {
     pub segment_permits: Semaphore,
     pub base_permits: Semaphore,
     /// An error that no retry of this process can end.
-    fatal_error: Cell<Option<CliError>>,
+    pub fatal_error: Cell<Option<CliError>>,
     last_chain: Cell<u64>,
     began: Instant,
 }
@@ -93,10 +93,6 @@ impl Session {
     pub async fn next_round(&self) {
         let rounds = self.began.elapsed().as_millis() / self.settings.interval.as_millis() + 1;
         sleep_until(self.began + self.settings.interval * rounds as u32).await;
-    }
-
-    pub fn take_fatal_error(&self) -> Option<CliError> {
-        self.fatal_error.take()
     }
 
     pub fn new_chain_name(&self) -> String {

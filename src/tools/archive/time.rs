@@ -13,31 +13,38 @@ const EXPECTED: &str = "expected a time such as 2027-01-05T14:03:00Z or '2027-01
 const REDIS_LOG: &str = "%d %b %Y %T%.f";
 static PARSER: DateTimeParser = DateTimeParser::new().disambiguation(Disambiguation::Reject);
 
+/// What `--at` asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PointInTime {
-    /// The end of the window.
+pub enum Moment {
+    /// The end of the archive.
     Latest,
-    UnixMs(u64),
+    /// A state with every write that was acknowledged before the command.
+    Now,
+    At(u64),
+    /// A time that was computed from this machine's clock.
+    Ago(u64),
 }
 
-pub fn parse(text: &str) -> Result<PointInTime, String> {
-    parse_at(text.trim(), now_ms(), TimeZone::try_system)
+impl Moment {
+    pub fn parse(text: &str) -> Result<Moment, String> {
+        parse_at(text.trim(), now_ms(), TimeZone::try_system)
+    }
 }
 
-fn parse_at(text: &str, now_ms: u64, zone: fn() -> Result<TimeZone, jiff::Error>) -> Result<PointInTime, String> {
+fn parse_at(text: &str, now_ms: u64, zone: fn() -> Result<TimeZone, jiff::Error>) -> Result<Moment, String> {
     let lowercase = text.to_ascii_lowercase();
     if lowercase == "latest" {
-        return Ok(PointInTime::Latest);
+        return Ok(Moment::Latest);
     } else if lowercase == "now" {
-        return Ok(PointInTime::UnixMs(now_ms));
+        return Ok(Moment::Now);
     } else if let Some(ago) = lowercase.strip_suffix("ago") {
-        return Ok(PointInTime::UnixMs(now_ms.saturating_sub(duration(ago.trim())?.as_millis() as u64)));
+        return Ok(Moment::Ago(now_ms.saturating_sub(duration(ago.trim())?.as_millis() as u64)));
     }
     let timestamp = match parse_absolute(text) {
         Some(timestamp) => timestamp,
         None => parse_civil(text, now_ms, zone)?,
     };
-    u64::try_from(timestamp.as_millisecond()).map(PointInTime::UnixMs).map_err(|_| "is before 1970".into())
+    u64::try_from(timestamp.as_millisecond()).map(Moment::At).map_err(|_| "is before 1970".into())
 }
 
 /// The forms that fix their own zone.
@@ -96,8 +103,9 @@ mod tests {
     fn parsed(text: &str) -> Result<String, String> {
         let now_ms = "2027-01-05T23:30:00Z".parse::<Timestamp>().unwrap().as_millisecond() as u64;
         match parse_at(text, now_ms, || TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3"))? {
-            PointInTime::Latest => Ok("latest".into()),
-            PointInTime::UnixMs(time_ms) => Ok(format_ms(time_ms)),
+            Moment::Latest => Ok("latest".into()),
+            Moment::Now => Ok(format_ms(now_ms)),
+            Moment::At(time_ms) | Moment::Ago(time_ms) => Ok(format_ms(time_ms)),
         }
     }
 

@@ -216,10 +216,6 @@ impl Manifest {
         self.buckets.get(DEFAULT_BUCKET).map(|default| default.database_zero).unwrap_or_default()
     }
 
-    pub fn add_gap(&mut self, gap: Gap) {
-        self.gaps.push(gap);
-    }
-
     pub fn is_complete(&self) -> bool {
         self.gaps.is_empty()
     }

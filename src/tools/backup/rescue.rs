@@ -213,7 +213,9 @@ impl LostKeys {
             manifest.unreadable += keys;
             let more = if keys > names.len() as u64 { ", ..." } else { "" };
             let reason = format!("a part of {} is unreadable: {}{more}", count(keys, "key"), names.join(", "));
-            manifest.add_gap(Gap { scope: Scope::Bucket { bucket: String::from_utf8_lossy(&bucket).into() }, reason });
+            manifest
+                .gaps
+                .push(Gap { scope: Scope::Bucket { bucket: String::from_utf8_lossy(&bucket).into() }, reason });
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Adds one backup to a series.
 
 use kv_cli_runtime::{CliError, note, now_ms};
+use kv_core::id::ClusterId;
 
 use crate::codec::Codec;
 use crate::differential::Differ;
@@ -32,25 +33,9 @@ pub struct SeriesWriter {
 
 impl SeriesWriter {
     pub async fn begin(place: &Place, codec: &Codec, mode: Mode, new: &Manifest) -> Result<SeriesWriter, CliError> {
-        if place.read(MANIFEST, None).await?.is_some() {
-            return Err(place.error("it is a single backup, not a series; choose another place"));
-        }
-        let series = Series::list(place).await?;
-        let is_full = match series.last_manifest() {
-            None => true,
-            Some(_) if mode == Mode::First => {
-                return Err(place.error("it already has a backup; add --series, or choose another place"));
-            }
-            // The schedule of a new, empty cluster would otherwise hide the backups of the lost one.
-            Some(last) if last.cluster_id != new.cluster_id => {
-                return Err(place.error("it has the backups of another cluster; choose another place"));
-            }
-            Some(_) if mode == Mode::Full => true,
-            Some(last) if last.is_encrypted() && !codec.encrypts() => {
-                return Err(place.error("the series is encrypted; pass --key-file, or --full to end the encryption"));
-            }
-            Some(_) => !can_continue(&series, place, codec, new).await?,
-        };
+        let series = list_for_backup(place, codec, mode, Some(new.cluster_id)).await?;
+        let is_full =
+            series.last_manifest().is_none() || mode == Mode::Full || !can_continue(&series, place, codec, new).await?;
         if let Err(error) = series.delete_abandoned(new.cluster_id, now_ms()).await {
             note(format_args!("warning: cannot delete an unfinished backup: {error}"));
         }
@@ -110,6 +95,31 @@ impl SeriesWriter {
         self.parts.cancel().await;
         _ = self.pending.discard().await;
     }
+}
+
+/// Lists the series, and fails if it cannot take a backup of `cluster`.
+pub async fn list_for_backup(
+    place: &Place,
+    codec: &Codec,
+    mode: Mode,
+    cluster: Option<ClusterId>,
+) -> Result<Series, CliError> {
+    if place.read(MANIFEST, None).await?.is_some() {
+        return Err(place.error("it is a single backup, not a series; choose another place"));
+    }
+    let series = Series::list(place).await?;
+    let reason = match series.last_manifest() {
+        Some(_) if mode == Mode::First => "it already has a backup; add --series, or choose another place",
+        // The schedule of a new, empty cluster would otherwise hide the backups of the lost one.
+        Some(last) if cluster.is_some_and(|cluster| cluster != last.cluster_id) => {
+            "it has the backups of another cluster; choose another place"
+        }
+        Some(last) if last.is_encrypted() && !codec.encrypts() && mode != Mode::Full => {
+            "the series is encrypted; pass --key-file, or --full to end the encryption"
+        }
+        _ => return Ok(series),
+    };
+    Err(place.error(reason))
 }
 
 /// Whether a differential backup is possible. Fails with a wrong key, which a full backup would not notice.

@@ -53,19 +53,19 @@ impl Source {
         manifest.has_chosen_nodes = Some(!nodes.is_empty());
         for (name, bucket) in snapshots.admin().buckets() {
             if bucket.transactions && !manifest.buckets.get(&name).is_some_and(|known| known.transactions) {
-                manifest.add_gap(Gap::in_metadata(format!("they were read from a node without bucket {name}")));
+                manifest.gaps.push(Gap::in_metadata(format!("they were read from a node without bucket {name}")));
                 manifest.buckets.insert(name, bucket);
             }
         }
         for (bucket, error) in unread_indexes {
-            manifest.add_gap(Gap::in_metadata(format!("the indexes of bucket {bucket} could not be read: {error}")));
+            manifest.gaps.push(Gap::in_metadata(format!("the indexes of bucket {bucket} could not be read: {error}")));
         }
         // A backup of named nodes is meant to work without the coordination service.
         if metadata.is_none() && nodes.is_empty() {
-            manifest.add_gap(Gap::in_metadata("they could not be read"));
+            manifest.gaps.push(Gap::in_metadata("they could not be read"));
         }
         if metadata.as_ref().is_some_and(|metadata| !metadata.truncated.is_empty()) {
-            manifest.add_gap(Gap::in_metadata("a znode has too many children to list"));
+            manifest.gaps.push(Gap::in_metadata("a znode has too many children to list"));
         }
         Ok(Source { snapshots, manifest, metadata, progress: Progress::of_partitions() })
     }
@@ -89,9 +89,7 @@ impl Source {
             }
         }
         self.manifest.unreadable = self.snapshots.unreadable();
-        for bucket in self.snapshots.admin().incomplete_buckets() {
-            self.manifest.add_gap(bucket.into());
-        }
+        self.manifest.gaps.extend(self.snapshots.admin().incomplete_buckets().into_iter().map(Gap::from));
         Ok(true)
     }
 

@@ -92,12 +92,6 @@ impl StoredBackup {
         Ok(Some(StoredBackup { manifest, path: directory.path.clone(), files: Files { directory, codec }, base: None }))
     }
 
-    /// For a temporary backup, whose own path means nothing to the user.
-    #[must_use]
-    pub fn shown_as(self, path: PathBuf) -> StoredBackup {
-        StoredBackup { path, ..self }
-    }
-
     pub fn directory(&self) -> &Place {
         &self.files.directory
     }

@@ -109,13 +109,16 @@ impl Backup {
         let is_plain = place.is_local() && !self.series && !codec.encrypts();
         let plain = is_plain.then(|| BackupWriter::begin(&self.place)).transpose()?;
         let client = interrupt.cancels(connection.connect(None)).await?;
-        let mode = match (self.series, self.full) {
+        let job = BackupJob { client: &client, place: &place, nodes: &self.node, mib_per_s: self.mib_per_s };
+        self.take(&job, plain, &codec, self.mode(), interrupt, output).await
+    }
+
+    fn mode(&self) -> Mode {
+        match (self.series || self.follow, self.full) {
             (false, _) => Mode::First,
             (true, true) => Mode::Full,
             (true, false) => Mode::Cheapest,
-        };
-        let job = BackupJob { client: &client, place: &place, nodes: &self.node, mib_per_s: self.mib_per_s };
-        self.take(&job, plain, &codec, mode, interrupt, output).await
+        }
     }
 
     /// Takes one backup, records it and prunes the series.

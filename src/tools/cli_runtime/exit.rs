@@ -9,6 +9,8 @@ use kv_client::servers::BadServers;
 use kv_wire::tree::TreeFailure;
 use tokio::task::JoinError;
 
+use crate::page_file::describe_temporary_error;
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Exit {
     Done = 0,
@@ -78,6 +80,10 @@ impl CliError {
 
     pub fn standard_input(reason: impl ToString) -> CliError {
         CliError::file(Path::new("standard input"), reason)
+    }
+
+    pub fn temporary_file(error: io::Error) -> CliError {
+        CliError::Usage(describe_temporary_error(error))
     }
 
     pub fn unexpected_response() -> CliError {

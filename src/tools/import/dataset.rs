@@ -36,6 +36,7 @@ pub enum Found {
 }
 
 /// What is known before the keys are read.
+#[derive(Default)]
 pub struct Overview {
     /// An estimate.
     pub keys: u64,
@@ -72,15 +73,7 @@ impl Found {
 
 impl Overview {
     pub fn new(mapping: Mapping) -> Overview {
-        let databases = BTreeSet::from_iter(mapping.only());
-        Overview {
-            keys: 0,
-            databases,
-            mapping,
-            libraries: Libraries::default(),
-            indexes: Indexes::default(),
-            servers: vec![],
-        }
+        Overview { databases: BTreeSet::from_iter(mapping.only()), mapping, ..Overview::default() }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Seek};
 use std::path::{Path, PathBuf};
 
-use kv_cli_runtime::page_file::{CollectionBuilder, LARGE_BYTES, describe_temporary_error};
+use kv_cli_runtime::page_file::{CollectionBuilder, LARGE_BYTES};
 use kv_cli_runtime::{CliError, Progress, note, now_ms};
 use kv_rdb::{Error, Item, Reader, Value as Decoded};
 
@@ -61,17 +61,16 @@ fn check_and_rewind(
     if source.is_regular_file {
         // Opened now, because a server may replace its dump during the check.
         let second = Source::open(path)?;
-        check(source.text, source.bytes, path, Layout::Whole, overview)?;
+        scan(source.text, source.bytes, path, Layout::Whole, overview, None)?;
         return Ok(second.text);
     }
-    let file_error = |error| CliError::Usage(describe_temporary_error(error));
-    let mut copy = tempfile::tempfile().map_err(file_error)?;
+    let mut copy = tempfile::tempfile().map_err(CliError::temporary_file)?;
     let bytes = io::copy(&mut source.text, &mut copy).map_err(|error| {
         CliError::file(path, format!("cannot copy the input into TMPDIR: {error}; nothing was written"))
     })?;
-    copy.rewind().map_err(file_error)?;
-    check(BufReader::new(&copy), Some(bytes), path, Layout::Whole, overview)?;
-    copy.rewind().map_err(file_error)?;
+    copy.rewind().map_err(CliError::temporary_file)?;
+    scan(BufReader::new(&copy), Some(bytes), path, Layout::Whole, overview, None)?;
+    copy.rewind().map_err(CliError::temporary_file)?;
     Ok(Box::new(BufReader::new(copy)))
 }
 
@@ -83,18 +82,8 @@ pub fn read_once(path: &Path, emit: Emit) -> Result<Overview, CliError> {
     Ok(overview)
 }
 
-/// Returns the length of the RDB data.
-pub(crate) fn check(
-    input: impl BufRead,
-    bytes: Option<u64>,
-    path: &Path,
-    layout: Layout,
-    overview: &mut Overview,
-) -> Result<u64, CliError> {
-    scan(input, bytes, path, layout, overview, None)
-}
-
-fn scan(
+/// Returns the length of the RDB data. Without `emit`, it only checks the file.
+pub(crate) fn scan(
     input: impl BufRead,
     bytes: Option<u64>,
     path: &Path,

@@ -9,11 +9,10 @@ use kv_archive::time::format_ms;
 use kv_backup::codec::Codec;
 use kv_backup::job::BackupJob;
 use kv_backup::losses;
-use kv_backup::manifest::MANIFEST;
 use kv_backup::place::Place;
 use kv_backup::records::record_place;
 use kv_backup::series::Series;
-use kv_backup::series_writer::Mode;
+use kv_backup::series_writer::{Mode, list_for_backup};
 use kv_cli_runtime::{CliError, Exit, Interrupt, count, note, now_ms};
 use kv_client::Client;
 use kv_coordination::registry::{CLUSTER, ClusterRecord};
@@ -56,7 +55,7 @@ impl Backup {
         output: &mut Output,
     ) -> Result<Exit, CliError> {
         let mut running = interrupt.cancels(Box::pin(self.start(connection, place, codec, self.full))).await?;
-        let mut mode = if self.full { Mode::Full } else { Mode::Cheapest };
+        let mut mode = self.mode();
         let mut signal = Exit::Done;
         let mut backup_interrupt = Interrupt::listen()?;
         let is_complete = loop {
@@ -100,7 +99,9 @@ impl Backup {
         };
         let servers = connection.servers()?;
         let client = connection.connect(None).await?;
-        self.check_place(&client, place, codec).await?;
+        // The archiver checks its own files. The series must fit too, because every backup would fail otherwise.
+        let cluster = Tree { client: &client, sync: true }.read::<ClusterRecord>(CLUSTER).await?;
+        list_for_backup(place, codec, self.mode(), cluster.map(|cluster| cluster.value.id)).await?;
         let archiver = Archiver::start(client.clone(), place.clone(), codec.clone(), settings).await?;
         Ok(Running { servers, client, archiver })
     }
@@ -128,23 +129,6 @@ impl Backup {
                     Err(_) => {}
                 }
             }
-        }
-    }
-
-    /// The archiver checks its own files. The series must fit too, because every backup would fail otherwise.
-    async fn check_place(&self, client: &Client, place: &Place, codec: &Codec) -> Result<(), CliError> {
-        if place.read(MANIFEST, None).await?.is_some() {
-            return Err(place.error("it is a single backup, not a series; choose another place"));
-        }
-        let cluster = Tree { client, sync: true }.read::<ClusterRecord>(CLUSTER).await?;
-        match Series::list(place).await?.last_manifest() {
-            Some(last) if cluster.is_some_and(|cluster| cluster.value.id != last.cluster_id) => {
-                Err(place.error("it has the backups of another cluster; choose another place"))
-            }
-            Some(last) if last.is_encrypted() && !codec.encrypts() && !self.full => {
-                Err(place.error("the series is encrypted; pass --key-file, or --full to end the encryption"))
-            }
-            _ => Ok(()),
         }
     }
 

@@ -54,7 +54,7 @@ impl Aof {
             let head = head_of(path).map_err(in_file)?;
             if index == 0 && kv_rdb::has_magic(&head) {
                 let input = BufReader::new(File::open(path).map_err(in_file)?);
-                start = rdb::check(input, None, path, Layout::Preamble, &mut check.overview)?;
+                start = rdb::scan(input, None, path, Layout::Preamble, &mut check.overview, None)?;
                 if kv_rdb::is_compressed(&head) {
                     start = path.metadata().map_err(in_file)?.len();
                 }

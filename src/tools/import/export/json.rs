@@ -30,8 +30,7 @@ pub struct ExportedValue {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metadata: Option<Blob>,
     /// Unix time in milliseconds. Informational only: an import is a new write.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub written_ms: Option<u64>,
+    pub written_ms: u64,
     /// Unix time in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
@@ -63,13 +62,13 @@ impl ExportedKey {
             TypedValue::String(value) => ExportedValue {
                 data: ExportedData::String { value: Blob(value.bytes.into()) },
                 metadata: value.metadata.map(|metadata| Blob(metadata.into())),
-                written_ms: Some(value.written_ms),
+                written_ms: value.written_ms,
                 expires_ms: value.expires_ms,
             },
             TypedValue::Collection { contents, written_ms, expires_ms } => {
                 let json = CollectionJson(contents.expect("the source has read the elements"), Binary::Base64);
                 let data = ExportedData::Collection(json);
-                ExportedValue { data, metadata: None, written_ms: Some(written_ms), expires_ms }
+                ExportedValue { data, metadata: None, written_ms, expires_ms }
             }
         };
         ExportedKey {
@@ -106,7 +105,7 @@ mod tests {
         let value = |bytes: &&[u8]| ExportedValue {
             data: ExportedData::String { value: Blob(bytes.to_vec()) },
             metadata: None,
-            written_ms: Some(1),
+            written_ms: 1,
             expires_ms: None,
         };
         ExportedKey { bucket: Blob(b"carts".into()), key: Blob(key.into()), values: values.iter().map(value).collect() }

@@ -47,10 +47,9 @@ pub struct Notes {
 impl RdbExport<'_> {
     pub fn encode<'a>(&'a self, progress: &'a mut Progress) -> CliFuture<'a, RdbBody> {
         Box::pin(async move {
-            let file_error = |error| CliError::Usage(describe_temporary_error(error));
-            let mut content = tempfile::tempfile().map_err(file_error)?;
-            content.write_all(&kv_rdb::BLANK_HEADER).map_err(file_error)?;
-            let output = Output::new(Box::new(content.try_clone().map_err(file_error)?));
+            let mut content = tempfile::tempfile().map_err(CliError::temporary_file)?;
+            content.write_all(&kv_rdb::BLANK_HEADER).map_err(CliError::temporary_file)?;
+            let output = Output::new(Box::new(content.try_clone().map_err(CliError::temporary_file)?));
             let mut encoder = Encoder::new(output, self.version);
             let zero = self.origin.database_zero().await?;
             let (libraries, mut snapshot) = self.open().await?;
@@ -64,9 +63,9 @@ impl RdbExport<'_> {
                 progress.note(format_args!("note: leaving out {keys} that expired; a JSON export has them"));
             }
             let (mut output, version) = encoder.finish();
-            output.flush().and_then(|()| kv_rdb::finish_file(version, &content)).map_err(file_error)?;
-            progress.count_bytes(content.stream_position().map_err(file_error)?);
-            content.rewind().map_err(file_error)?;
+            output.flush().and_then(|()| kv_rdb::finish_file(version, &content)).map_err(CliError::temporary_file)?;
+            progress.count_bytes(content.stream_position().map_err(CliError::temporary_file)?);
+            content.rewind().map_err(CliError::temporary_file)?;
             Ok(RdbBody { version, content, notes })
         })
     }

@@ -172,7 +172,7 @@ impl Session {
         if self.library_calls.replace(calls) == Some(calls) {
             return Ok(());
         }
-        if let version @ Some(_) = self.primaries.rdb_version()? {
+        if let version @ Some(_) = self.primaries.rdb_version() {
             target.request(async |client| crate::original_server::store(client, version).await)?;
         }
         let found = self.primaries.libraries()?;

@@ -90,8 +90,8 @@ impl Primaries {
         self.all[0].run(|reader| indexes::read(&mut reader.server, &reader.latest, &self.mapping))
     }
 
-    pub fn rdb_version(&mut self) -> Result<Option<Version>, CliError> {
-        self.all[0].run(|reader| Ok(reader.latest.rdb_version()))
+    pub fn rdb_version(&self) -> Option<Version> {
+        self.all[0].reader.latest.rdb_version()
     }
 
     pub fn libraries(&mut self) -> Result<Libraries, CliError> {

@@ -227,10 +227,6 @@ impl Server {
     }
 
     pub fn receive<T: FromRedisValue>(&mut self) -> Result<T, Error> {
-        convert(self.receive_value()?)
-    }
-
-    fn receive_value(&mut self) -> Result<Value, Error> {
         let reply = match self.next_reply() {
             Err(Error::Connection(error)) => self.reconnect(error).and_then(|()| self.next_reply()),
             reply => reply,
@@ -238,7 +234,7 @@ impl Server {
         self.unanswered.pop_front();
         match reply? {
             Value::ServerError(error) => Err(Error::from_reply(error.code(), error.details().unwrap_or(""))),
-            reply => Ok(reply),
+            reply => convert(reply),
         }
     }
 

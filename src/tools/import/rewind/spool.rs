@@ -6,7 +6,6 @@ use std::marker::PhantomData;
 use std::os::unix::fs::FileExt;
 
 use kv_cli_runtime::CliError;
-use kv_cli_runtime::page_file::describe_temporary_error;
 use kv_core::msgpack;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -19,14 +18,18 @@ pub struct Spool<T> {
 
 impl<T: Serialize + DeserializeOwned> Spool<T> {
     pub fn create() -> Result<Spool<T>, CliError> {
-        Ok(Spool { file: BufWriter::new(tempfile::tempfile().map_err(file_error)?), end: 0, records: PhantomData })
+        Ok(Spool {
+            file: BufWriter::new(tempfile::tempfile().map_err(CliError::temporary_file)?),
+            end: 0,
+            records: PhantomData,
+        })
     }
 
     /// Returns the record's offset. The first is zero.
     pub fn push(&mut self, record: &T) -> Result<u64, CliError> {
         let body = msgpack::encode(record);
-        self.file.write_all(&(body.len() as u64).to_be_bytes()).map_err(file_error)?;
-        self.file.write_all(&body).map_err(file_error)?;
+        self.file.write_all(&(body.len() as u64).to_be_bytes()).map_err(CliError::temporary_file)?;
+        self.file.write_all(&body).map_err(CliError::temporary_file)?;
         let offset = self.end;
         self.end += (size_of::<u64>() + body.len()) as u64;
         Ok(offset)
@@ -37,7 +40,7 @@ impl<T: Serialize + DeserializeOwned> Spool<T> {
         if *offset == self.end {
             return Ok(None);
         }
-        self.read_record(offset).map(Some).map_err(file_error)
+        self.read_record(offset).map(Some).map_err(CliError::temporary_file)
     }
 
     fn read_record(&mut self, offset: &mut u64) -> io::Result<T> {
@@ -49,8 +52,4 @@ impl<T: Serialize + DeserializeOwned> Spool<T> {
         *offset += (length.len() + body.len()) as u64;
         msgpack::decode(&body).map_err(io::Error::other)
     }
-}
-
-fn file_error(error: io::Error) -> CliError {
-    CliError::Usage(describe_temporary_error(error))
 }

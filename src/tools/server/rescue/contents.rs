@@ -79,7 +79,7 @@ fn add_gaps(manifest: &mut Manifest, reason: &str, is_affected: fn(&BucketSettin
     let affected = manifest.buckets.iter().filter(|(_, bucket)| is_affected(bucket));
     let scopes = Vec::from_iter(affected.map(|(name, _)| Scope::Bucket { bucket: name.clone() }));
     for scope in scopes.into_iter().chain([Scope::OtherBuckets]) {
-        manifest.add_gap(Gap { scope, reason: reason.into() });
+        manifest.gaps.push(Gap { scope, reason: reason.into() });
     }
 }
 
@@ -102,18 +102,18 @@ fn read_metadata(directory: &StoppedDirectory, contents: &mut Contents) -> Optio
             manifest.cluster_id = cluster.id;
             *metadata = stored;
             if let Err(error) = directory.check_coordination() {
-                manifest.add_gap(Gap::in_metadata(format!("functions and other znodes may be outdated: {error}")));
+                manifest.gaps.push(Gap::in_metadata(format!("functions and other znodes may be outdated: {error}")));
             }
             Some(membership)
         }
         Err(reason) => {
-            manifest.add_gap(Gap::in_metadata(format!("the functions and other znodes are missing: {reason}")));
+            manifest.gaps.push(Gap::in_metadata(format!("the functions and other znodes are missing: {reason}")));
             None
         }
     };
     let Some((saved, users)) = directory.load_ring().and_then(|ring| decode_membership(&ring).ok()) else {
         if membership.is_none() {
-            manifest.add_gap(Gap::in_metadata("the users are missing, because the saved ring is unreadable too"));
+            manifest.gaps.push(Gap::in_metadata("the users are missing, because the saved ring is unreadable too"));
         }
         return membership;
     };
@@ -121,7 +121,7 @@ fn read_metadata(directory: &StoppedDirectory, contents: &mut Contents) -> Optio
     let are_users_newer = metadata.users.version < users.version;
     if manifest.is_complete() && (is_ring_newer || are_users_newer) {
         let reason = format!("{} is older than the saved ring, so functions and znodes may be too", file.display());
-        manifest.add_gap(Gap::in_metadata(reason));
+        manifest.gaps.push(Gap::in_metadata(reason));
     }
     if is_ring_newer {
         membership = Some(saved);
@@ -214,7 +214,9 @@ fn add_shards(database: &DamagedDatabase, buckets: &Buckets, contents: &mut Cont
         match definitions {
             Some(definitions) if definitions.is_empty() => {}
             Some(definitions) => _ = contents.metadata.indexes.insert(name, definitions),
-            None => contents.manifest.add_gap(Gap::in_metadata(format!("the indexes of bucket {name} are unreadable"))),
+            None => {
+                contents.manifest.gaps.push(Gap::in_metadata(format!("the indexes of bucket {name} are unreadable")))
+            }
         }
     }
     Ok(())
@@ -229,6 +231,6 @@ fn resharded_bucket(buckets: &Buckets, group: u64) -> Option<&String> {
 fn add_gap(manifest: &mut Manifest, bucket: &str, reason: String) {
     let gap = Gap { scope: Scope::Bucket { bucket: bucket.into() }, reason };
     if !manifest.gaps.contains(&gap) {
-        manifest.add_gap(gap);
+        manifest.gaps.push(gap);
     }
 }
