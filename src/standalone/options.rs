@@ -1,7 +1,7 @@
 //! The meaning of the directives. As in Redis, the last one of a name counts.
 
 mod access;
-mod memory;
+pub mod memory;
 mod persistence;
 
 use std::collections::BTreeSet;

@@ -16,8 +16,8 @@ fn options_override_the_file() {
     let file = b"PORT 7000\nmaxmemory 2MB\nmaxmemory-policy volatile-lru\nsave 60 1\nsave 1 9\nreplicaof old 6379\n";
     let arguments = ["--port 7001", "--save", "--bind", "::1 -*", "--requirepass", "--a b", "--replicaof", "NO", "ONE"];
     let options = parse(file, &arguments).unwrap();
-    assert_eq!((options.port, options.memory.max_bytes), (7001, 2 << 20));
-    assert_eq!(options.memory.policy.eviction(), Eviction::Ttl);
+    assert_eq!((options.port, options.memory.limit.max_bytes), (7001, 2 << 20));
+    assert_eq!(options.memory.limit.policy.eviction(), Eviction::Ttl);
     assert_eq!(options.bind, ["::1", "-*"]);
     assert_eq!(options.password.unwrap(), "--a b");
     assert_eq!(Vec::from_iter(options.without_effect), ["replicaof"]);

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use kv_cli_runtime::CliError;
 use kv_client::Builder;
 use kv_node::NodeHandle;
 use kv_wire::tree::{TreeAnswer, TreeRequest};
@@ -52,7 +51,7 @@ pub async fn apply_if_changed(
     value.map_or_else(|| directory.remove(name), |value| directory.write(name, &value))
 }
 
-pub async fn set(buckets: &[String], properties: &[(&str, &str)], node: &NodeHandle, client: &Builder) -> Result<()> {
+pub async fn set(buckets: &[String], properties: &[(&str, String)], node: &NodeHandle, client: &Builder) -> Result<()> {
     if buckets.is_empty() {
         return Ok(());
     }
@@ -60,9 +59,9 @@ pub async fn set(buckets: &[String], properties: &[(&str, &str)], node: &NodeHan
     let client = client.clone().connect().await.map_err(|error| error.to_string())?;
     let mut last_epoch = None;
     for bucket in buckets {
-        let properties = properties.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+        let properties = properties.iter().map(|(name, value)| (name.to_string(), value.clone())).collect();
         let answer = client.tree(TreeRequest::SetBucket { bucket: bucket.clone(), properties }).await;
-        if let TreeAnswer::BucketSet { epoch, .. } = answer.map_err(|error| CliError::from(error).to_string())? {
+        if let TreeAnswer::BucketSet { epoch, .. } = answer.map_err(|error| error.to_string())? {
             last_epoch = Some(epoch);
         }
     }

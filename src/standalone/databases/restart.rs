@@ -12,20 +12,20 @@ use kv_client::Builder;
 use kv_coordination::api::{self, Session};
 use kv_coordination::registry;
 use kv_coordination::tree::{CreateMode, Path};
-use kv_core::bucket::{EvictionOrder, MemoryPolicy};
+use kv_core::bucket::EvictionOrder;
 use kv_core::id::NodeId;
 use kv_core::key::DEFAULT_BUCKET;
 use kv_node::NodeHandle;
 use kv_node::runtime::tasks;
 use kv_transactions::state::EventFilter;
 use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::properties::{EVENTS, LIMIT, await_lease, is_shared, set};
 use crate::directory::Directory;
 use crate::error::Result;
 use crate::options::Options;
+use crate::options::memory::Limit;
 
 /// The directory's file with the last directives that were also the cluster's limit.
 const AGREED: &str = "maxmemory-agreed";
@@ -37,20 +37,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// After this many failures the stored values stay, and the log says so.
 const ATTEMPTS_MAX: u32 = 20;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Limit {
-    /// Zero means none.
-    max_bytes: u64,
-    policy: MemoryPolicy,
-}
-
 impl Limit {
-    fn stored(node: &NodeHandle) -> Limit {
-        let view = node.ring.load();
-        let databases = view.buckets.databases();
-        Limit { max_bytes: databases.maxmemory.unwrap_or(0), policy: databases.maxmemory_policy }
-    }
-
     /// Orders the limits by the keys that they can evict: none, those with a TTL, or all.
     fn reach(self) -> u8 {
         match self.policy.order() {
@@ -105,7 +92,7 @@ pub async fn undo_config_set(
     node: &NodeHandle,
     client: &Builder,
 ) -> Result<()> {
-    let limit = Limit { max_bytes: options.memory.max_bytes, policy: options.memory.policy };
+    let limit = options.memory.limit;
     if Limit::stored(node) == limit
         && let Err(error) = directory.write(AGREED, &limit.to_string())
     {
@@ -119,12 +106,7 @@ pub async fn undo_config_set(
     let restart =
         Restart { node: node.clone(), client: client.clone(), limit, events: options.events, was_limit_agreed };
     let wait = if restart.is_alone() { SINGLE_NODE_WAIT } else { CLUSTER_WAIT };
-    let (finished, has_finished) = oneshot::channel();
-    tasks::spawn(async move {
-        restart.run().await;
-        _ = finished.send(());
-    });
-    _ = timeout(wait, has_finished).await;
+    _ = timeout(wait, tasks::spawn(async move { restart.run().await })).await;
     Ok(())
 }
 
@@ -156,12 +138,8 @@ impl Restart {
         Ok(())
     }
 
-    /// Sets both in one change, because a new policy with the old size could evict what neither would.
     async fn set_limit(&self, limit: Limit) -> Result<()> {
-        let max_bytes = if limit.max_bytes == 0 { "none".into() } else { limit.max_bytes.to_string() };
-        let policy = limit.policy.to_string();
-        let properties = [("maxmemory", &*max_bytes), ("maxmemory_policy", &policy)];
-        set(&[DEFAULT_BUCKET.into()], &properties, &self.node, &self.client).await?;
+        set(&[DEFAULT_BUCKET.into()], &limit.properties(), &self.node, &self.client).await?;
         log::info!("the restart has set {LIMIT} {limit}");
         Ok(())
     }

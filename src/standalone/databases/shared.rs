@@ -10,6 +10,7 @@ use super::properties::{CHANGING, EVENTS, LIMIT, POLL, apply_if_changed, await_l
 use crate::directory::Directory;
 use crate::error::Result;
 use crate::options::Options;
+use crate::options::memory::Limit;
 use crate::persistence::record::Record;
 
 /// Starts the directory's record of a directive, to tell it from that of release 0.1.6 with its separate limits.
@@ -28,15 +29,12 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
         check_size(options, node, source_limit).await?;
     }
 
-    let max_bytes = options.memory.limit();
-    let policy = options.memory.policy.to_string();
-    let limit = [("maxmemory", &*max_bytes), ("maxmemory_policy", &policy)];
+    let limit = options.memory.limit.properties();
     if node.ring.load().buckets.databases().databases_on_demand < options.memory.databases {
-        let count = options.memory.databases.to_string();
-        let mut properties = vec![("databases_on_demand", &*count)];
+        let mut properties = vec![("databases_on_demand", options.memory.databases.to_string())];
         // One change sets both, because a start after an interrupted switch would keep the cluster's limit.
         if is_switching {
-            properties.extend(limit);
+            properties.extend(limit.clone());
         }
         let result = set(&[DEFAULT_BUCKET.into()], &properties, node, client).await;
         result.map_err(|error| format!("cannot add databases: {error}. To do that, start with fewer databases"))?;
@@ -46,12 +44,13 @@ pub async fn configure(options: &Options, directory: &Directory, node: &NodeHand
     }
 
     let set_limit = async {
-        if keeps_limit || (is_first_start || is_switching) && has_limit_of(options, node) {
+        if keeps_limit || (is_first_start || is_switching) && Limit::stored(node) == options.memory.limit {
             return Ok(());
         }
         // Both, because a new policy with the size of a `CONFIG SET` could evict what the directives protect.
         set(&[DEFAULT_BUCKET.into()], &limit, node, client).await
     };
+    let [(_, max_bytes), (_, policy)] = &limit;
     apply_if_changed(directory, LIMIT, Some(format!("{FOR_ALL} {max_bytes} {policy}")), set_limit).await?;
     log_limits(options, node);
 
@@ -72,7 +71,7 @@ fn is_of_separate_databases(record: &str) -> bool {
 /// A full cache exceeds its limit between two evictions, and so does its dump. If that `source_limit` was no
 /// higher, the keys were about to be evicted anyway.
 pub async fn check_size(options: &Options, node: &NodeHandle, source_limit: Option<u64>) -> Result<()> {
-    let max_bytes = options.memory.max_bytes;
+    let Limit { max_bytes, policy } = options.memory.limit;
     if max_bytes == 0 {
         return Ok(());
     }
@@ -91,7 +90,7 @@ pub async fn check_size(options: &Options, node: &NodeHandle, source_limit: Opti
         totals.bytes
     );
     let advice = format!("Raise maxmemory to at least {}mb", totals.bytes.div_ceil(1 << 20));
-    let evicts = options.memory.policy.order().can_evict(totals.expiring);
+    let evicts = policy.order().can_evict(totals.expiring);
     if evicts && source_limit.is_some_and(|limit| limit <= max_bytes) {
         log::warn!("{problem}, so keys are evicted now");
         return Ok(());
@@ -117,22 +116,15 @@ async fn remove_separate_limits(record: &str, node: &NodeHandle, client: &Builde
         let stored = view.buckets.settings(bucket.as_bytes());
         stored.max_bytes == max_bytes.parse().ok() && stored.eviction.to_string() == eviction
     });
-    let result = set(&buckets, &[("max_bytes", "none"), ("eviction", "none")], node, client).await;
+    let result = set(&buckets, &[("max_bytes", "none".into()), ("eviction", "none".into())], node, client).await;
     result.map_err(|error| format!("cannot remove the limit of each database: {error}"))
-}
-
-fn has_limit_of(options: &Options, node: &NodeHandle) -> bool {
-    let view = node.ring.load();
-    let stored = view.buckets.databases();
-    stored.maxmemory.unwrap_or(0) == options.memory.max_bytes && stored.maxmemory_policy == options.memory.policy
 }
 
 fn log_limits(options: &Options, node: &NodeHandle) {
     let view = node.ring.load();
-    let max_bytes = view.buckets.databases().maxmemory.unwrap_or(0);
-    let policy = view.buckets.databases().maxmemory_policy;
-    if max_bytes > 0 && has_limit_of(options, node) {
-        log::info!("maxmemory limits the keys and values of all databases together, with {policy}");
+    let limit = Limit::stored(node);
+    if limit.max_bytes > 0 && limit == options.memory.limit {
+        log::info!("maxmemory limits the keys and values of all databases together, with {}", limit.policy);
     }
     for bucket in databases_in_use(node).into_iter().map(|database| bucket_of(node, database)) {
         if view.buckets.settings(bucket.as_bytes()).max_bytes.is_some() {
