@@ -214,17 +214,12 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::WrongState`] if the node is running, otherwise as [`Builder::start`].
     pub async fn restart(&mut self, node: NodeId) -> Result<(), ClusterError> {
-        self.run(node).await?;
-        self.wait_until_settled().await
-    }
-
-    async fn run(&mut self, node: NodeId) -> Result<(), ClusterError> {
         let settings = self.settings.get(&node).filter(|_| !self.running.contains_key(&node));
         let settings = settings.ok_or(ClusterError::WrongState(node))?;
         let mut running = Running::spawn(settings.clone())?;
         running.started().await?;
         self.running.insert(node, running);
-        Ok(())
+        self.wait_until_settled().await
     }
 
     fn listening(&self) -> BTreeMap<NodeId, String> {

@@ -1,6 +1,6 @@
 //! `kv-cli anti-entropy status`: progress of background replica synchronization on each node.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use kv_admin::members::{ask_all, failure_reason};
 use kv_cli_runtime::{CliError, Exit, note};
 use kv_wire::report::{AntiEntropyReport, Inspect, Inspection};
@@ -22,17 +22,13 @@ Examples:
 
 #[derive(Subcommand, Debug)]
 pub enum AntiEntropy {
-    Status(Status),
+    /// Show each node's anti-entropy progress and what it is waiting for
+    #[command(after_help = AFTER_HELP)]
+    Status,
 }
-
-/// Show each node's anti-entropy progress and what it is waiting for
-#[derive(Args, Debug)]
-#[command(after_help = AFTER_HELP)]
-pub struct Status {}
 
 impl AntiEntropy {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
-        let AntiEntropy::Status(Status {}) = self;
         let client = connection.connect(None).await?;
         let mut reports: Vec<AntiEntropyReport> = vec![];
         for (member, response) in ask_all(&client, Inspect::AntiEntropy).await? {

@@ -79,7 +79,7 @@ macro_rules! keyed {
 }
 pub(crate) use keyed;
 
-// What `write` and `delete` take after their own positional arguments.
+/// What `write` and `delete` take after their own positional arguments.
 #[derive(Args, Clone, Debug)]
 pub struct WriteOptions {
     /// Write quorum: replicas that must persist the write (a number, one, quorum or all)

@@ -1,10 +1,9 @@
 //! `kv-cli coord create`: creates a znode, and keeps an ephemeral one alive.
 
 use clap::Args;
-use kv_cli_runtime::{CliError, Exit, note};
+use kv_cli_runtime::{CliError, Exit, Interrupt, note};
 use kv_client::Client;
 use kv_wire::tree::TreeRequest;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::data;
 use super::watch::Watcher;
@@ -51,7 +50,7 @@ impl Create {
         let data = data::from_argument(&self.data)?.into();
         let client = connection.connect(None).await?;
         // Install the handler first: a script may send SIGINT as soon as it sees the znode.
-        let interrupt = self.hold.then(|| signal(SignalKind::interrupt())).transpose().map_err(CliError::Runtime)?;
+        let interrupt = self.hold.then(Interrupt::ctrl_c).transpose()?;
         let create = TreeRequest::Create { path: self.path, data, sequential: self.sequential, held: self.ephemeral };
         let (path, stat) = print_written(client.tree(create).await?, "created", output)?;
         let Some(interrupt) = interrupt else { return Ok(Exit::Done) };
@@ -62,7 +61,7 @@ impl Create {
 }
 
 /// Returns on Ctrl-C. Closing the connection then deletes the znode.
-async fn hold(client: &Client, path: String, created: u64, mut interrupt: Signal) -> Result<Exit, CliError> {
+async fn hold(client: &Client, path: String, created: u64, mut interrupt: Interrupt) -> Result<Exit, CliError> {
     let mut watcher = Watcher::since(path.clone(), created);
     loop {
         let watched = tokio::select! {

@@ -1,10 +1,9 @@
 //! `kv-cli coord watch`: prints changes to a znode or subtree.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use kv_cli_runtime::{CliError, Exit, note};
+use kv_cli_runtime::{CliError, Exit, Interrupt, note};
 use kv_client::Client;
 use kv_wire::tree::{Seen, TreeAnswer, TreeRequest, Watched};
 use tokio::time::sleep;
@@ -42,13 +41,13 @@ pub struct Watch {
 impl Watch {
     pub async fn run(self, connection: ConnectOptions, output: &mut Output) -> Result<Exit, CliError> {
         let client = connection.connect(None).await?;
-        let mut interrupt = pin!(tokio::signal::ctrl_c());
+        let mut interrupt = Interrupt::ctrl_c()?;
         let mut watcher = Watcher::new(self.path, self.subtree);
         let mut before = None;
         loop {
             let watched = tokio::select! {
                 biased;
-                interrupted = &mut interrupt => return interrupted.map(|()| Exit::Done).map_err(CliError::Runtime),
+                _ = interrupt.recv() => return Ok(Exit::Done),
                 watched = watcher.next(&client) => watched?,
             };
             for change in events(&watcher.path, before.as_ref(), &watched) {
