@@ -18,6 +18,7 @@ use kv_test_support::nodes::{GATEWAY, Nodes};
 use kv_test_support::programs::{Outcome, Process, Release, run};
 use kv_test_support::resp::{Redis, Reply, leaves};
 use kv_test_support::wait::{SOON, until, until_true, within};
+use kv_wire::tree::TreeRequest;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -402,6 +403,23 @@ async fn a_dropped_bucket_returns_with_its_last_write() {
     let (_, options) = notes.trim().split_once("restore with ").expect(&notes);
     redis.expect("DBSIZE", "0").await;
     cli(&nodes, &format!("restore shop {options}"));
+    redis.expect("GET last", "1").await;
+}
+
+#[tokio::test]
+async fn an_unreadable_record_of_archives_does_not_mean_that_there_is_none() {
+    let nodes = Nodes::start_single_transactional().await;
+    cli(&nodes, "bucket set db1 transactions=true");
+    let mut redis = nodes.connect_to(1, 1).await;
+    redis.expect("SET last 1", "OK").await;
+    let path = BackupPlaces::PATH.into();
+    let create = TreeRequest::Create { path, data: "not JSON".into(), sequential: false, held: false };
+    nodes.cluster.patient_client().await.tree(create).await.unwrap();
+
+    assert_contains(&cli(&nodes, "status"), &["archives: unknown"]);
+    assert_eq!(cli_json(&nodes, "status")["archives"], Value::Null);
+    let (code, _, stderr) = outcome(&nodes, "bucket drop db1 --yes");
+    assert_ne!(code, 0, "{stderr}");
     redis.expect("GET last", "1").await;
 }
 

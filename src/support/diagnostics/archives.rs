@@ -17,7 +17,7 @@ pub fn has_stopped(archive: &ArchiveReport) -> bool {
 
 pub(crate) fn find(facts: &Facts, problems: &mut Vec<Problem>) {
     let options = &facts.options;
-    for archive in facts.backups.archives(facts.now_ms).into_iter().filter(has_stopped) {
+    for archive in facts.archives().into_iter().flatten().filter(has_stopped) {
         let place = archive.place.escape_debug();
         let age = uptime(archive.age_s);
         let summary = match archive.window.from_ms {
@@ -29,7 +29,7 @@ pub(crate) fn find(facts: &Facts, problems: &mut Vec<Problem>) {
         let command = format!("kv-cli{options} backups {} --forget", quoted(&archive.place));
         problems.push(Problem::new(Warning, summary, advice).with_command(command));
     }
-    for (place, _) in facts.backups.places.iter().filter(|(_, record)| record.pruning_failed) {
+    for (place, _) in facts.known_backup_places().filter(|(_, record)| record.pruning_failed) {
         let summary = format!("Old backups in {} could not be deleted.", place.escape_debug());
         let advice = "The place will fill up. Read the log of its backup schedule. To list its backups:";
         let command = format!("kv-cli{options} backups {}", quoted(place));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kv_coordination::registry::BackupPlaces;
+use kv_coordination::registry::{ArchiveReport, BackupPlace, BackupPlaces};
 use kv_core::id::NodeId;
 use kv_core::impairment::ImpairedNodes;
 use kv_core::recovery::{BrokenLinks, PendingStep};
@@ -35,12 +35,22 @@ pub struct Facts {
     pub groups: Vec<GroupReport>,
     pub shards: Vec<ShardReport>,
     pub reshardings: Vec<ReshardReport>,
-    pub backups: BackupPlaces,
+    /// `None` if the record cannot be read.
+    pub backups: Option<BackupPlaces>,
     /// Unix time by a node's clock, which also dates the backups.
     pub now_ms: u64,
 }
 
 impl Facts {
+    /// `None` if it is unknown whether there are any.
+    pub fn archives(&self) -> Option<Vec<ArchiveReport>> {
+        Some(self.backups.as_ref()?.archives(self.now_ms))
+    }
+
+    pub fn known_backup_places(&self) -> impl Iterator<Item = (&String, &BackupPlace)> {
+        self.backups.iter().flat_map(|backups| &backups.places)
+    }
+
     pub(crate) fn answering_nodes(&self) -> BTreeSet<NodeId> {
         self.statuses.iter().map(|status| status.node).chain(self.unasked.iter().copied()).collect()
     }

@@ -48,11 +48,12 @@ mod tests {
     fn problems_are_sorted_by_severity_and_steps_keep_their_order() {
         let step = |summary: &str, step| PendingStep { summary: summary.into(), step, if_lost: None };
         let archive = Some(ArchiveWindow { from_ms: Some(0), until_ms: 1000 });
+        let places = [("/a".into(), BackupPlace { archive, ..BackupPlace::new(0) })].into();
         let facts = Facts {
             recovery: Some(vec![step("First.", Step::Wait), step("Second.", Step::AcceptLoss)]),
             stats: vec![StatsReport { non_atomic: [("db1".into(), 2)].into(), ..StatsReport::default() }],
             certificates: [(NodeId(2), -1)].into(),
-            backups: BackupPlaces { places: [("/a".into(), BackupPlace { archive, ..BackupPlace::new(0) })].into() },
+            backups: Some(BackupPlaces { places }),
             now_ms: 121_000,
             ..Facts::default()
         };

@@ -72,7 +72,7 @@ impl DropBucket {
             let patient = connection.connect_with(connection.builder(None)?.timeout(DROP_TIMEOUT)).await?;
             let remove = async {
                 if buckets.is_transactional(name.as_bytes()) {
-                    self.await_archives(&client).await;
+                    self.await_archives(&client).await?;
                 } else {
                     self.delete_keys(&client).await?;
                     // Without properties this database is transactional, so it needs the checks of that change.
@@ -113,11 +113,11 @@ impl DropBucket {
     }
 
     /// An archiver reads the bucket's log, which the drop deletes, so it must get the last writes first.
-    async fn await_archives(&self, client: &Client) {
+    async fn await_archives(&self, client: &Client) -> Result<(), CliError> {
         let began_ms = cluster_now_ms(client).await;
         let deadline = Instant::now() + ARCHIVE_WAIT;
         let archives = loop {
-            let archives = archives(client).await;
+            let archives = archives(client).await?;
             let mut running = archives.iter().filter(|archive| !has_stopped(archive));
             if running.all(|archive| archive.window.until_ms >= began_ms) || Instant::now() >= deadline {
                 break archives;
@@ -132,6 +132,7 @@ impl DropBucket {
                 self.name.argument()
             ));
         }
+        Ok(())
     }
 
     async fn delete_keys(&self, client: &Client) -> Result<(), CliError> {

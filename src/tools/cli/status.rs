@@ -83,16 +83,12 @@ impl Status {
         facts.certificates = listeners.certificates();
         let problems = problems(&facts, &connection);
         let zones = if has_zones(&ring.ring) { pairs(&ring.ring, &facts.stats) } else { vec![] };
-        let archives = facts.backups.archives(facts.now_ms);
+        let archives = facts.archives();
         let age_s = |last: LastBackup| facts.now_ms.saturating_sub(last.taken_ms) / 1000;
         if output.is_json() {
             let nodes: Vec<_> =
                 reports.iter().map(|(member, response)| as_json(member, response, &listeners)).collect();
-            let archives = Vec::from_iter(archives.iter().map(|archive| {
-                let mut shown = json!(archive);
-                shown["has_stopped"] = json!(has_stopped(archive));
-                shown
-            }));
+            let archives = archives.map(|archives| Vec::from_iter(archives.iter().map(archive_as_json)));
             output.json(&json!({
                 "cluster": ring.cluster, "epoch": ring.ring.epoch.to_string(), "nodes": nodes, "problems": problems,
                 "partitions_without_majority": partitions_without_majority(&facts),
@@ -115,7 +111,10 @@ impl Status {
         if let Ok(zero) = zero {
             output.line(crate::databases::describe(zero));
         }
-        for ArchiveReport { place, window, age_s, length_s } in &archives {
+        if archives.is_none() {
+            output.line("archives: unknown, because their record in the coordination service cannot be read");
+        }
+        for ArchiveReport { place, window, age_s, length_s } in archives.iter().flatten() {
             let age = uptime(*age_s);
             match window.from_ms {
                 Some(_) => {
@@ -155,6 +154,7 @@ async fn complete(mut facts: Facts, client: &Client) -> Facts {
         impairments::ask(client, statuses.iter().map(|status| status.node)),
         backup_places(client)
     );
+    let backups = backups.ok();
     if !facts.groups.is_empty() {
         facts.shards = groups::shard_reports(client).await.unwrap_or_default();
         facts.reshardings = resharding::reports(client).await.unwrap_or_default();
@@ -196,22 +196,27 @@ async fn last_backup(client: &Client) -> Option<Option<LastBackup>> {
     Some(record.map(|record| record.value))
 }
 
-/// Empty if the record cannot be read.
-async fn backup_places(client: &Client) -> BackupPlaces {
-    let record = Tree { client, sync: false }.read::<BackupPlaces>(BackupPlaces::PATH).await;
-    record.ok().flatten().map(|record| record.value).unwrap_or_default()
+async fn backup_places(client: &Client) -> Result<BackupPlaces, CliError> {
+    let record = Tree { client, sync: false }.read::<BackupPlaces>(BackupPlaces::PATH).await?;
+    Ok(record.unwrap_or_default().value)
 }
 
-pub async fn archives(client: &Client) -> Vec<ArchiveReport> {
-    backup_places(client).await.archives(cluster_now_ms(client).await)
+pub async fn archives(client: &Client) -> Result<Vec<ArchiveReport>, CliError> {
+    Ok(backup_places(client).await?.archives(cluster_now_ms(client).await))
 }
 
-/// By a node's clock, which also dates the archives. This machine's is the fallback for a node of an older release.
+/// By a node's clock, which also dates the archives. This machine's is the fallback for a node of release 0.1.7.
 pub async fn cluster_now_ms(client: &Client) -> u64 {
     match client.admin().request(None, ClientRequest::Clock).await {
         Ok(ClientResponse::Clock(now_ms)) => now_ms,
         _ => now_ms(),
     }
+}
+
+fn archive_as_json(archive: &ArchiveReport) -> serde_json::Value {
+    let mut shown = json!(archive);
+    shown["has_stopped"] = json!(has_stopped(archive));
+    shown
 }
 
 fn cells(status: &StatusReport, fitness: Fitness) -> [String; 10] {

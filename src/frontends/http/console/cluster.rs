@@ -48,7 +48,7 @@ pub async fn cluster(backend: web::Data<Backend>, Authenticated(caller): Authent
     document["epoch"] = report.epoch.to_string().into();
     document["problems"] = json!(problems::of_cluster(&node, &facts));
     document["backup"] = json!(backup);
-    document["archives"] = json!(facts.backups.archives(facts.now_ms));
+    document["archives"] = json!(facts.archives());
     if let Some(change) = &report.change {
         document["change"]["descriptions"] = change.actions.iter().map(ToString::to_string).collect();
         let left = remaining(&change.stores, &node.cluster_stats().await);

@@ -45,7 +45,7 @@ pub async fn gather(node: &NodeHandle, caller: &Caller, asked: Asked) -> HttpRes
         recovery: Some(recovery),
         impaired: node.impaired_nodes(),
         links: node.broken_links(),
-        backups: backups.unwrap_or_default(),
+        backups,
         now_ms: node.env.wall_ms(),
         ..watched?
     })

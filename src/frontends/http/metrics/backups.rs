@@ -18,11 +18,11 @@ impl PlaceMetrics {
     /// The result is empty while the coordination service is unavailable.
     pub fn of(facts: &Facts) -> PlaceMetrics {
         let mut metrics = PlaceMetrics::default();
-        for archive in facts.backups.archives(facts.now_ms) {
+        for archive in facts.archives().into_iter().flatten() {
             metrics.archive_ages_s.push((archive.place.clone(), archive.age_s));
             metrics.archive_windows_s.push((archive.place, archive.length_s));
         }
-        for (name, place) in &facts.backups.places {
+        for (name, place) in facts.known_backup_places() {
             metrics.ages_s.push((name.clone(), place.age_s(facts.now_ms)));
             metrics.pruning_failed.push((name.clone(), place.pruning_failed.into()));
         }

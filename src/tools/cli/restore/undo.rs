@@ -70,7 +70,10 @@ impl Undo {
 
 /// The restore's own place counts only if the cluster is archived there. It may be a copy, or another cluster's.
 async fn running_archive(options: &Restore, client: &Client) -> Option<String> {
-    let mut running = archives(client).await;
+    let mut running = archives(client).await.unwrap_or_else(|error| {
+        note(format_args!("note: the archives are unknown, so this restore assumes that there is none: {error}"));
+        vec![]
+    });
     running.retain(|archive| archive.window.from_ms.is_some() && archive.age_s <= RUNNING_AGE_S_MAX);
     let is_running = |place: &Place| running.iter().any(|archive| archive.place == place.canonical_name());
     let Some(place) = Place::open(&options.folder).ok().filter(is_running) else {

@@ -48,7 +48,7 @@ interface ClusterReport {
   under_replicated: { partitions: number; without_owner: number };
   change: Rebalance | null;
   backup?: { exists: boolean; age_s: number } | null;
-  archives?: { place: string; from_ms: number | null; age_s: number; length_s: number }[];
+  archives?: { place: string; from_ms: number | null; age_s: number; length_s: number }[] | null;
   problems: Problem[];
 }
 
