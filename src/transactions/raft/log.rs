@@ -37,6 +37,21 @@ pub struct Bounds {
     pub last: Option<LogId>,
 }
 
+impl Bounds {
+    /// The entries to remove for a checkpoint at `upto`, and the bounds afterwards.
+    fn purge(self, upto: LogId) -> (Range<u64>, Bounds) {
+        let first = self.purged.next_index();
+        // Beside an installed snapshot, the log can be a longer one of an older term or a shorter one of a newer term.
+        // Neither continues the snapshot, so all of it goes.
+        let continues = self.last.is_some_and(|last| last > upto && last.index > upto.index);
+        if continues {
+            (first..upto.index + 1, Bounds { purged: Some(upto), last: self.last })
+        } else {
+            (first..self.last.next_index(), Bounds { purged: Some(upto), last: Some(upto) })
+        }
+    }
+}
+
 struct State {
     bounds: Bounds,
     vote: Vote,
@@ -374,10 +389,34 @@ impl RaftLogStorage<Types> for Arc<Log> {
         while !self.storage.is_closed() && checkpoint().map_err(fatal)?.and_then(|stored| stored.applied) < Some(upto) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let (_writing, Bounds { purged, last }) = (self.writing.lock().await, self.bounds());
-        // After a crash, a longer log of an older term can be left beside a snapshot.
-        let end = if last < Some(upto) { last.next_index() } else { upto.index + 1 };
-        let batch = self.remove(purged.next_index()..end, Bounds { purged: Some(upto), last: last.max(Some(upto)) });
+        let _writing = self.writing.lock().await;
+        let (removed, bounds) = self.bounds().purge(upto);
+        let batch = self.remove(removed, bounds);
         self.storage.write_log(batch).await.map_err(fatal)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(term: u64, index: u64) -> LogId {
+        LogId::new(CommittedLeaderId::new(term, ReplicaId::default()), index)
+    }
+
+    #[test]
+    fn a_purge_keeps_only_the_entries_that_continue_the_checkpoint() {
+        let checkpoint = id(2, 5);
+        for (last, removed, last_afterwards) in [
+            (id(2, 8), 2..6, id(2, 8)),
+            (id(3, 8), 2..6, id(3, 8)),
+            (id(2, 5), 2..6, checkpoint),
+            (id(2, 3), 2..4, checkpoint),
+            (id(1, 8), 2..9, checkpoint),
+            (id(3, 3), 2..4, checkpoint),
+        ] {
+            let (range, after) = Bounds { purged: Some(id(1, 1)), last: Some(last) }.purge(checkpoint);
+            assert_eq!((range, after.purged, after.last), (removed, Some(checkpoint), Some(last_afterwards)), "{last}");
+        }
     }
 }
