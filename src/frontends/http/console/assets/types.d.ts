@@ -1,4 +1,4 @@
-// The JSON of /ui/api, as /openapi.json describes it. This file is only for the type checker and is not served.
+// The JSON of /ui/api, in which names and values are percent-encoded. This file is only for the type checker.
 
 interface Session {
   cluster: string;
@@ -66,8 +66,10 @@ interface Sample {
     read_only: string | null;
     disk_bytes: number;
     disk_free_bytes: number | null;
+    /** Pairs of a target node and a count. */
     hints: [number, number][];
   };
+  /** Requests since the node started, for each latency bound. */
   traffic: { reads: number[]; writes: number[]; errors: number };
 }
 
@@ -189,6 +191,10 @@ interface RingMember {
 interface RingReport {
   epoch: string;
   members: RingMember[];
+  /**
+   * For each partition, indexes into members: the primaries, then after > the arriving set or after < the departing
+   * set, after - the draining members, and after @ the epoch of the last change.
+   */
   slices: string[];
 }
 
@@ -215,6 +221,7 @@ interface BucketList {
 
 interface ElementRow {
   cells: string[];
+  /** The number of cells before the first one that is cut to 8 KiB. */
   whole: number;
   digest: string;
 }
