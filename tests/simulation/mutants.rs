@@ -119,7 +119,7 @@ const RECORDED: &[(Mutant, &[u64])] = &[
     (Mutant::ContinueAfterHandoff, &[11, 2, 15]),
     (Mutant::SendOnlyNewSibling, &[0]),
     (Mutant::RetryPut, &[0, 2]),
-    (Mutant::LeaseFromReply, &[2]),
+    (Mutant::LeaseFromReply, &[73]),
     (Mutant::MergeOutdated, &[0]),
     (Mutant::IgnoreOtherWrites, &[0]),
     (Mutant::IgnoreClaims, &[1, 2, 4]),
