@@ -1,6 +1,7 @@
 //! A cluster that the previous release has created, in which database 0 is an ordinary bucket.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use kv_core::id::NodeId;
 use kv_test_support::cli::{cli, cli_json};
@@ -10,12 +11,16 @@ use kv_test_support::programs::Release;
 use kv_test_support::resp::{Redis, Reply};
 use kv_test_support::wait::until_true;
 use kv_wire::report::{Inspect, Inspection};
+use tokio::time::{Instant, sleep_until};
 
 use super::{TWO_KEYS, prepare};
 
 const TRANSFER: &str = "MULTI; DECRBY checking 1; INCRBY savings 1; EXEC";
 const REFUSED: &str = "-EXECABORT Transaction discarded because of: this database cannot use several keys atomically";
 const ENABLED: &str = "enabled the features of protocol version 10";
+/// A restarted replica refuses ballots until at most this long after its stop (`replica/acceptor.rs`). If the next node
+/// stopped within that time, two of three would miss a read-modify-write.
+const BALLOT_CEILING_STEP: Duration = Duration::from_millis(500);
 
 /// `None` if the test was skipped.
 async fn start_previous_release(count: u32) -> Option<Nodes> {
@@ -68,8 +73,11 @@ async fn upgrade_under_load(nodes: &mut Nodes, id: u32) {
         }
     };
     let restart = async {
-        upgrade(nodes, id).await;
+        nodes.cluster.stop(id).await;
+        let accepts_ballots_at = Instant::now() + BALLOT_CEILING_STEP;
+        nodes.run_all().await;
         until_reconnected(nodes).await;
+        sleep_until(accepts_ballots_at).await;
         is_done.set(true);
     };
     tokio::join!(load, restart);
