@@ -203,15 +203,6 @@ pub enum ToReplica {
     /// A request to the node's script cache, answered by [`ToCoordinator::Script`]. Idempotent; a lost answer counts as
     /// a cache miss.
     Script { id: u64, request: ScriptRequest },
-    /// Like `Forward`, for a request that joins its key's queue on the receiver.
-    ForwardOrdered {
-        id: u64,
-        epoch: Epoch,
-        deadline_ms: u32,
-        request: Request,
-        /// When the value of a `Put` expires, in milliseconds since 1970.
-        expires_ms: Option<u64>,
-    },
     /// The Paxos prepare request: promise to accept no lower ballot, and lock the key. Answered by
     /// [`ToCoordinator::Fetched`] or [`ToCoordinator::ClaimRefused`].
     Claim {
@@ -265,7 +256,6 @@ impl ToReplica {
             | ToReplica::Forward { deadline_ms, .. }
             | ToReplica::ScanValues { deadline_ms, .. }
             | ToReplica::ScanNames { deadline_ms, .. }
-            | ToReplica::ForwardOrdered { deadline_ms, .. }
             | ToReplica::Claim { deadline_ms, .. }
             | ToReplica::Propose { deadline_ms, .. }
             | ToReplica::PeerMessage {
@@ -285,7 +275,6 @@ impl ToReplica {
             ToReplica::Store { id, .. }
             | ToReplica::Fetch { id, .. }
             | ToReplica::Forward { id, .. }
-            | ToReplica::ForwardOrdered { id, .. }
             | ToReplica::Claim { id, .. }
             | ToReplica::Propose { id, .. }
             | ToReplica::Examine { id, .. }

@@ -43,8 +43,9 @@ pub enum PeerRequest {
     },
     /// Counts the receiver's subscribers of these topics, or of all topics of the kind. Answered by `Topics`.
     Topics { kind: TopicKind, names: Option<Vec<Bytes>> },
-    /// Like `ToReplica::ForwardOrdered`, with constraints. Answered by `ToCoordinator::Forwarded`, or by
-    /// `ToCoordinator::ClaimRefused` if the receiver could not meet [`Constraints::until`] and did nothing.
+    /// Like `ToReplica::Forward`, for a request that may join its key's queue, with constraints. Answered by
+    /// `ToCoordinator::Forwarded`, or by `ToCoordinator::ClaimRefused` if the receiver could not meet
+    /// [`Constraints::until`] and did nothing.
     Forward(Box<ForwardedCommand>),
     /// A request to the key's replica.
     Pages { key: Key, request: PageRequest },

@@ -146,11 +146,6 @@ impl Inbound {
                             let source = self.node.redis.scripts.serve(request);
                             let _ = self.outbox.push(ToCoordinator::Script { id, source });
                         }
-                        ToReplica::ForwardOrdered { id, epoch, deadline_ms, request, expires_ms } => {
-                            let deadline = began + Duration::from_millis(deadline_ms.into());
-                            let call = self.admit(id, epoch, request, arrived, deadline, &answers);
-                            ordered.extend(call.map(|call| OrderedCall { expires_ms, ..OrderedCall::new(call) }));
-                        }
                         PeerMessage { id, request: PeerRequest::Forward(command) } => {
                             let ForwardedCommand { epoch, deadline_ms, request, expires_ms, is_ordered, constraints } =
                                 *command;
@@ -257,7 +252,6 @@ fn partition_of(question: &ToReplica, partitions: u32) -> Partition {
             scan.partition
         }
         ToReplica::Forward { .. }
-        | ToReplica::ForwardOrdered { .. }
         | ToReplica::DrainedAck
         | ToReplica::Script { .. }
         | PeerMessage { .. }

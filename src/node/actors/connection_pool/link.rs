@@ -232,9 +232,7 @@ pub(super) fn request_order(request: &ToReplica) -> Order {
             request: PeerRequest::Wake { key, .. } | PeerRequest::Query { key, .. } | PeerRequest::Pages { key, .. },
             ..
         } => of_key(key),
-        ToReplica::Forward { request, .. } | ToReplica::ForwardOrdered { request, .. } => {
-            of_key(request.operation.key())
-        }
+        ToReplica::Forward { request, .. } => of_key(request.operation.key()),
         PeerMessage { request: PeerRequest::Forward(command), .. } => of_key(command.request.operation.key()),
         // The receiver stops when it arrives.
         ToReplica::DrainedAck => Order::Last,
@@ -258,7 +256,7 @@ impl Weigh for ToReplica {
                 | ToReplica::Examine { key, .. }
                 | ToReplica::Claim { key, .. }
                 | ToReplica::Release { key, .. } => key.name.len(),
-                ToReplica::Forward { request, .. } | ToReplica::ForwardOrdered { request, .. } => request.weight(),
+                ToReplica::Forward { request, .. } => request.weight(),
                 PeerMessage { request, .. } => request.weight(),
                 ToReplica::Count { bucket, .. } => bucket.len(),
                 ToReplica::Scan { scan, .. } | ToReplica::ScanValues { scan, .. } => {
@@ -286,7 +284,6 @@ impl Weigh for ToReplica {
         if let ToReplica::Store { deadline_ms, .. }
         | ToReplica::Fetch { deadline_ms, .. }
         | ToReplica::Forward { deadline_ms, .. }
-        | ToReplica::ForwardOrdered { deadline_ms, .. }
         | ToReplica::Claim { deadline_ms, .. }
         | ToReplica::Propose { deadline_ms, .. }
         | ToReplica::ScanValues { deadline_ms, .. }

@@ -185,7 +185,6 @@ impl Replica {
                 return self.send_objects(turn, id, draft);
             }
             ToReplica::Forward { .. }
-            | ToReplica::ForwardOrdered { .. }
             | ToReplica::DrainedAck
             | ToReplica::Script { .. }
             | PeerMessage { .. }
