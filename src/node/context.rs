@@ -65,8 +65,7 @@ impl NodeContext {
         let counting = reaping::begin_counting(&*engine, stats.clone(), env.workers().clone())?;
         let redis = Arc::new(RedisState::open(engine.clone())?);
         let format = Some(FormatGuard::new(redis.gate.clone(), &home));
-        let (disk, gate) =
-            Disk::start_with_format(&env, engine.clone(), &config.node.storage, free_space, format, stats.clone());
+        let (disk, gate) = Disk::start(&env, engine.clone(), &config.node.storage, free_space, format, stats.clone());
         // A simulated node saves it with its next write, because another disk operation would change the recorded runs.
         if env.has_threads() {
             tasks::spawn(redis.gate.save_eagerly(disk.clone()));

@@ -103,7 +103,8 @@ pub fn simulated_env(seed: u64, sync_max: Duration) -> Env {
 /// Starts the disk of a store that has the default settings and no lease.
 pub fn replica_parts(env: &Env, store: StoreId, engine: Arc<dyn Engine>, ring: SharedRing) -> ReplicaParts {
     let stats = Arc::new(Stats::default());
-    let (disk, gate) = Disk::start(env, engine.clone(), &StorageConfig::default(), Box::new(|| None), stats.clone());
+    let (disk, gate) =
+        Disk::start(env, engine.clone(), &StorageConfig::default(), Box::new(|| None), None, stats.clone());
     ReplicaParts {
         store,
         hints: Arc::new(HintGauge::count(&*engine, Budget::UNBOUNDED).expect("the engine reads")),

@@ -46,14 +46,15 @@ pub(crate) async fn start_pair(
         stats: stats.clone(),
         env: env.clone(),
         arbiter,
+        redis: redis.clone(),
+        probes: context.probes.clone(),
     };
     let parts = CoordinatorParts { store, config, ring, health, gate, lease, admission, interpret, stats, env };
-    let ((sender, started), probes) = (tokio::sync::oneshot::channel(), context.probes.clone());
+    let (sender, started) = tokio::sync::oneshot::channel();
     let coordinator = context.shared.env.start(arbiter, move |ctx: &mut Context<Coordinator>| {
         let own = ctx.address();
         routes.insert(Origin::Coordinator, own.clone().recipient());
-        let pool =
-            ConnectionPool::new(pool, routes).notifying(own.clone().recipient()).sharing(redis.clone(), probes).start();
+        let pool = ConnectionPool::new(pool, routes, own.clone().recipient()).start();
         // The receiver is awaited below.
         drop(sender.send(pool.clone()));
         Coordinator::new(parts, replicas, pool, own).sharing(redis)

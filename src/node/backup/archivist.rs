@@ -49,6 +49,8 @@ pub struct ArchivistParts {
     pub start: Start,
     pub ring: SharedRing,
     pub engine: Arc<dyn Engine>,
+    pub replicas: Arc<Vec<Addr<Replica>>>,
+    pub groups: GroupsHandle,
     pub env: Env,
 }
 
@@ -57,8 +59,6 @@ pub struct Archivist {
     parts: ArchivistParts,
     snapshots: BTreeMap<u64, OpenSnapshot>,
     last: u64,
-    replicas: Arc<Vec<Addr<Replica>>>,
-    groups: GroupsHandle,
 }
 
 struct OpenSnapshot {
@@ -87,22 +87,12 @@ pub(crate) struct ReadHistory(pub HistoryRequest);
 
 impl Archivist {
     pub fn new(parts: ArchivistParts) -> Archivist {
-        Archivist {
-            parts,
-            snapshots: BTreeMap::new(),
-            last: 0,
-            replicas: Arc::default(),
-            groups: GroupsHandle::default(),
-        }
-    }
-
-    pub(crate) fn with_stores(self, replicas: Arc<Vec<Addr<Replica>>>, groups: GroupsHandle) -> Archivist {
-        Archivist { replicas, groups, ..self }
+        Archivist { parts, snapshots: BTreeMap::new(), last: 0 }
     }
 
     fn take(&self) -> ResponseActFuture<Self, ClientResponse> {
         let engine = self.parts.engine.clone();
-        let take = RootCheck::around(self.replicas.clone(), move || engine.snapshot_without_queues());
+        let take = RootCheck::around(self.parts.replicas.clone(), move || engine.snapshot_without_queues());
         // A restore relies on the snapshot being no older than this.
         let taken_ms = self.parts.env.wall_ms();
         let (view, own) = (self.parts.ring.load_full(), self.parts.start.store);
@@ -120,7 +110,7 @@ impl Archivist {
         slots: SlotRange,
         scope: SnapshotScope,
     ) -> ResponseActFuture<Self, ClientResponse> {
-        let snapshot = self.groups.get().map(|groups| groups.snapshot(bucket.clone(), slots, scope));
+        let snapshot = self.parts.groups.get().map(|groups| groups.snapshot(bucket.clone(), slots, scope));
         let snapshot = async move { snapshot?.await };
         Box::pin(snapshot.into_actor(self).map(move |snapshot, this, _| {
             let open = |snapshot| this.open(snapshot, Some((bucket, slots)), SnapshotRoots::default());
@@ -278,7 +268,7 @@ impl Handler<RunCommand> for Archivist {
                 Err(reason) => Err(reason),
             },
             BackupCommand::Verify { snapshot } => {
-                self.find(snapshot).map(|_| BackupAnswer::Done).inspect(|_| verify_trees(&self.replicas))
+                self.find(snapshot).map(|_| BackupAnswer::Done).inspect(|_| verify_trees(&self.parts.replicas))
             }
             BackupCommand::Keep { snapshot } => self.find(snapshot).map(|_| BackupAnswer::Done),
             BackupCommand::ShrinkPages { snapshot } => {
@@ -297,7 +287,9 @@ impl Handler<RunCommand> for Archivist {
             BackupCommand::TakeShard { bucket, slots } => {
                 return self.take_transactional(bucket, slots, SnapshotScope::Whole);
             }
-            BackupCommand::Start { has_buckets: false, .. } if self.groups.get().is_ok_and(|all| all.has_keys()) => {
+            BackupCommand::Start { has_buckets: false, .. }
+                if self.parts.groups.get().is_ok_and(|all| all.has_keys()) =>
+            {
                 Err("the backup would lack the transactional buckets; upgrade the client".into())
             }
             BackupCommand::Start { snapshot, strays, .. } => return self.read(snapshot, None, strays),
@@ -319,9 +311,9 @@ impl Handler<ReadHistory> for Archivist {
                 let page = self.read_with(snapshot, |snapshot| snapshot.read_base(cursor));
                 return Box::pin(async { page.await.map_or_else(HistoryResponse::Refused, HistoryResponse::Base) });
             }
-            HistoryCommand::KeepLog { bytes } => self.groups.get().map(|groups| groups.keep_log(bytes)),
+            HistoryCommand::KeepLog { bytes } => self.parts.groups.get().map(|groups| groups.keep_log(bytes)),
             HistoryCommand::ReadBatches { bucket, slots, after } => {
-                self.groups.get().map(|groups| groups.read_batches(&bucket, slots, after))
+                self.parts.groups.get().map(|groups| groups.read_batches(&bucket, slots, after))
             }
         };
         let response = async { pending?.await };

@@ -12,8 +12,9 @@ use crate::context::NodeContext;
 
 pub(crate) fn start(context: &NodeContext) -> Addr<Archivist> {
     let ReplicaParts { engine, ring, env, .. } = context.shared.clone();
-    let (node, cluster, start) = (context.config.node.id, context.cluster, context.start);
-    let archivist = Archivist::new(ArchivistParts { node, cluster, start, ring, engine, env });
-    let archivist = archivist.with_stores(context.replicas.clone(), context.redis.groups.clone());
-    context.shared.env.start(0, move |_| archivist)
+    let NodeContext { cluster, start, .. } = *context;
+    let replicas = context.replicas.clone();
+    let groups = context.redis.groups.clone();
+    let parts = ArchivistParts { node: context.config.node.id, cluster, start, ring, engine, replicas, groups, env };
+    context.shared.env.start(0, move |_| Archivist::new(parts))
 }

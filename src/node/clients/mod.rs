@@ -14,7 +14,7 @@ use crate::context::NodeContext;
 pub(crate) fn start_lister(context: &NodeContext) -> Addr<Lister> {
     let ReplicaParts { store, ring, stats, env, .. } = context.shared.clone();
     let (config, health, replicas) = (context.config.clone(), context.health[0].clone(), context.replicas.clone());
-    let parts = ListerParts { store, config, ring, health, replicas, stats, env };
     let impairments = context.impairments.clone();
-    context.shared.env.start(0, move |_| Lister::new(parts).sharing(impairments))
+    let parts = ListerParts { store, config, ring, health, impairments, replicas, stats, env };
+    context.shared.env.start(0, move |_| Lister::new(parts))
 }

@@ -111,19 +111,8 @@ pub type FreeSpace = Box<dyn Fn() -> Option<u64> + Send>;
 
 impl Disk {
     /// Starts the thread, or the simulated task, that writes to `engine`. The thread exits when all handles are
-    /// dropped.
+    /// dropped. With `format`, the format of the data directory follows the enabled features.
     pub fn start(
-        env: &Env,
-        engine: Arc<dyn Engine>,
-        config: &StorageConfig,
-        free_space: FreeSpace,
-        stats: Arc<Stats>,
-    ) -> (Disk, Arc<Gate>) {
-        Disk::start_with_format(env, engine, config, free_space, None, stats)
-    }
-
-    /// Like [`Disk::start`], for a data directory whose format follows the enabled features.
-    pub(crate) fn start_with_format(
         env: &Env,
         engine: Arc<dyn Engine>,
         config: &StorageConfig,
@@ -476,7 +465,7 @@ mod tests {
         let caller = std::thread::current().id();
         let free_space = Box::new(move || (std::thread::current().id() == caller).then_some(0));
         let (env, engine) = (Env::real(1), Arc::new(MemoryDisk::new().open()));
-        let (disk, gate) = Disk::start(&env, engine, &StorageConfig::default(), free_space, Arc::default());
+        let (disk, gate) = Disk::start(&env, engine, &StorageConfig::default(), free_space, None, Arc::default());
         assert!(!gate.is_open());
         disk.finish();
     }

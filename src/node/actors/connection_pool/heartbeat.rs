@@ -145,8 +145,8 @@ impl Dialer {
     pub(super) fn on_pong(&self, pong: u64) {
         let Some(reading) = heartbeat::told(pong, self.beat()) else { return };
         let (env, round_trip) = (&self.parts.env, Duration::from_millis(reading.round_trip_ms));
-        if let Some(redis) = self.redis.as_ref().filter(|_| self.parts.arbiter == 0) {
-            redis.peer_filters.on_pong(self.callee.store, round_trip, env.boot_time());
+        if self.parts.arbiter == 0 {
+            self.parts.redis.peer_filters.on_pong(self.callee.store, round_trip, env.boot_time());
             self.parts.stats.delays.add_round_trip(self.callee.store, round_trip);
         }
         env.tell_clock(&self.callee, reading);

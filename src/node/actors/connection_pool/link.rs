@@ -29,7 +29,6 @@ use super::messages::LinkEvent;
 use super::{LinkReader, PoolParts, Routes, mtu_probe};
 use crate::peers::outbox::{Order, Outbox, Weigh};
 use crate::peers::stores::{Origin, StoreEvent};
-use crate::redis::RedisState;
 use crate::runtime::env::Moment;
 use crate::runtime::tasks;
 
@@ -38,7 +37,6 @@ pub(super) struct Dialer {
     pub callee: Member,
     pub parts: PoolParts,
     pub routes: Arc<Routes>,
-    pub redis: Option<Arc<RedisState>>,
     pub pool: Recipient<LinkEvent>,
     pub last_seen: Arc<LastSeen>,
     /// Notified when the peer connects to this node.
@@ -121,7 +119,7 @@ impl Dialer {
                 "unexpected handshake reply: meant for a coordination link",
             ));
         };
-        self.check_version(version)?;
+        self.parts.redis.gate.check_peer(version)?;
         let (read, write) = split(stream);
         Ok(Wire {
             reader: LinkReader::new(read, self.parts.config.node.limits.frames()),
@@ -131,15 +129,11 @@ impl Dialer {
         })
     }
 
-    fn check_version(&self, version: u16) -> io::Result<()> {
-        Ok(self.redis.iter().try_for_each(|redis| redis.gate.check_peer(version))?)
-    }
-
     /// Sends requests and receives replies until the link fails.
     async fn exchange(&self, wire: Wire) -> io::Error {
         let Wire { mut reader, mut write, version, frame_bytes_max } = wire;
         let (attach, attached) = oneshot::channel();
-        self.redis.iter().for_each(|redis| redis.peer_filters.drop_filter(self.callee.store));
+        self.parts.redis.peer_filters.drop_filter(self.callee.store);
         self.last_seen.touch(self.started);
         self.pool.do_send(LinkEvent::Up { store: self.callee.store, version, attach });
         let Ok(outbox) = attached.await else { return io::ErrorKind::ConnectionAborted.into() };
@@ -174,7 +168,7 @@ impl Dialer {
     ) -> io::Result<()> {
         let mut messages = vec![];
         while reader.read(outbox, &mut messages).await? {
-            self.check_version(version)?;
+            self.parts.redis.gate.check_peer(version)?;
             self.last_seen.touch(self.started);
             let mut answers: Vec<ToCoordinator> = vec![];
             for (_, frame) in messages.drain(..) {

@@ -29,12 +29,10 @@ pub struct Called(pub StoreId);
 
 /// Requests the state of every link.
 #[derive(Message)]
-#[rtype(result = "PeersReported")]
+#[rtype(result = "Vec<PeerReport>")]
 pub struct ReportPeers;
 
-pub struct PeersReported(pub Vec<PeerReport>);
-
-/// A link is up, with this protocol version.
+/// A link is up.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct PeerConnected {

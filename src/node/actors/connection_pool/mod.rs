@@ -31,7 +31,7 @@ use tokio::sync::Notify;
 
 use self::heartbeat::LastSeen;
 pub(crate) use self::heartbeat::{Probes, idle_period};
-use self::messages::{Called, LinkEvent, PeerConnected, PeersReported, ReportPeers};
+use self::messages::{Called, LinkEvent, PeerConnected, ReportPeers};
 pub(crate) use self::reader::LinkReader;
 use crate::actors::ring_manager::RingChanged;
 use crate::cluster::view::{SharedHealth, SharedRing};
@@ -56,6 +56,8 @@ pub struct PoolParts {
     pub stats: Arc<Stats>,
     pub env: Env,
     pub arbiter: usize,
+    pub redis: Arc<RedisState>,
+    pub(crate) probes: Arc<Probes>,
 }
 
 struct Peer {
@@ -78,39 +80,18 @@ pub struct ConnectionPool {
     routes: Arc<Routes>,
     peers: BTreeMap<StoreId, Peer>,
     started: Moment,
-    subscriber: Option<Recipient<PeerConnected>>,
-    redis: Option<Arc<RedisState>>,
-    probes: Arc<Probes>,
+    subscriber: Recipient<PeerConnected>,
 }
 
 impl ConnectionPool {
-    /// The links start when the actor does.
-    pub fn new(parts: PoolParts, routes: Routes) -> ConnectionPool {
-        ConnectionPool {
-            parts,
-            routes: Arc::new(routes),
-            peers: BTreeMap::new(),
-            started: now(),
-            subscriber: None,
-            redis: None,
-            probes: Arc::default(),
-        }
-    }
-
-    /// Notifies `subscriber` of each link that comes up.
-    pub(crate) fn notifying(mut self, subscriber: Recipient<PeerConnected>) -> ConnectionPool {
-        self.subscriber = Some(subscriber);
-        self
-    }
-
-    pub(crate) fn sharing(mut self, redis: Arc<RedisState>, probes: Arc<Probes>) -> ConnectionPool {
-        (self.redis, self.probes) = (Some(redis), probes);
-        self
+    /// The links start when the actor does. `subscriber` is notified of each one that comes up.
+    pub(crate) fn new(parts: PoolParts, routes: Routes, subscriber: Recipient<PeerConnected>) -> ConnectionPool {
+        ConnectionPool { parts, routes: Arc::new(routes), peers: BTreeMap::new(), started: now(), subscriber }
     }
 
     /// Enables what every peer is known to support. Tells all peers if that is news, and else `connected`.
     fn update_feature_gate(&self, connected: Option<StoreId>) {
-        let Some(gate) = self.redis.as_ref().map(|redis| &redis.gate) else { return };
+        let gate = &self.parts.redis.gate;
         if connected.is_some() {
             gate.record_link();
         }
@@ -125,10 +106,8 @@ impl ConnectionPool {
     fn follow_ring(&mut self, ctx: &mut Context<Self>) {
         let view = self.parts.ring.load_full();
         // An older node would serve another bucket as database 0, so it is refused before all members have started.
-        if let Some(redis) = &self.redis
-            && view.buckets.database_zero() == DatabaseZero::Db0
-        {
-            redis.gate.enable(Feature::Version10);
+        if view.buckets.database_zero() == DatabaseZero::Db0 {
+            self.parts.redis.gate.enable(Feature::Version10);
         }
         // A replaced store has no node. Another store answers at its address.
         let served = |member: &&Member| member.node != NodeId::NONE;
@@ -153,11 +132,10 @@ impl ConnectionPool {
                 callee: member.clone(),
                 parts: self.parts.clone(),
                 routes: self.routes.clone(),
-                redis: self.redis.clone(),
                 pool: ctx.address().recipient(),
                 last_seen: last_seen.clone(),
                 called: called.clone(),
-                probe: self.probes.of(member.store),
+                probe: self.parts.probes.of(member.store),
                 started: self.started,
                 rng: self.parts.env.rng(member.store.0 as u64 ^ self.parts.arbiter as u64, Purpose::Reconnect),
             };
@@ -184,7 +162,7 @@ impl ConnectionPool {
         let reachable = self.peers.iter().filter(|(_, peer)| is_reachable(peer)).map(|(store, _)| *store);
         self.parts.health.store(Arc::new(reachable.collect()));
         // A primary may have failed between a write and its wake-up.
-        self.redis.iter().for_each(|redis| redis.waiters.wake_all());
+        self.parts.redis.waiters.wake_all();
     }
 
     fn limits(&self) -> OutboxLimits {
@@ -201,7 +179,7 @@ impl ConnectionPool {
     fn send(&self, to: StoreId, messages: Vec<ToReplica>) {
         let link = self.peers.get(&to).and_then(|peer| Some((peer.outbox.as_deref()?, peer)));
         // The feature gate may have opened since the handshake. The link then ends with the peer's next message.
-        let link = link.filter(|(_, peer)| self.redis.iter().all(|redis| redis.gate.check_peer(peer.version).is_ok()));
+        let link = link.filter(|(_, peer)| self.parts.redis.gate.check_peer(peer.version).is_ok());
         let refuse = |messages: Vec<ToReplica>, error: ReplicaError| {
             messages.into_iter().map(|message| (message.id(), error.clone())).collect::<Vec<_>>()
         };
@@ -260,7 +238,9 @@ impl Handler<RingChanged> for ConnectionPool {
     fn handle(&mut self, _: RingChanged, ctx: &mut Context<Self>) {
         self.follow_ring(ctx);
         // New primaries do not know this node's blocked clients.
-        self.redis.iter().filter(|_| self.parts.arbiter == 0).for_each(|redis| redis.waiters.wake_all());
+        if self.parts.arbiter == 0 {
+            self.parts.redis.waiters.wake_all();
+        }
     }
 }
 
@@ -284,9 +264,7 @@ impl Handler<LinkEvent> for ConnectionPool {
                 log::info!("connected to peer {}", peer.address);
                 (peer.outbox, peer.is_silent, peer.last_error) = (Some(outbox.clone()), false, None);
                 (peer.was_connected, peer.version) = (true, version);
-                if let Some(subscriber) = &self.subscriber {
-                    subscriber.do_send(PeerConnected { store });
-                }
+                self.subscriber.do_send(PeerConnected { store });
                 self.publish_health();
                 // If the link's task has already ended, the outbox is dropped.
                 drop(attach.send(outbox));
@@ -339,6 +317,6 @@ impl Handler<ReportPeers> for ConnectionPool {
     type Result = MessageResult<ReportPeers>;
 
     fn handle(&mut self, _: ReportPeers, _: &mut Context<Self>) -> Self::Result {
-        MessageResult(PeersReported(self.report()))
+        MessageResult(self.report())
     }
 }

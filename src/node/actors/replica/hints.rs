@@ -17,6 +17,7 @@ use kv_wire::message::ReplicaError;
 use super::cache::{CachedRecord, KeyCache};
 use super::messages::HeldHint;
 use super::missed::Missed;
+use super::parts::ReplicaParts;
 use super::placement::Placement;
 use super::records::{RecordStore, object_of, page_bytes};
 use super::turn::{Check, Turn, malformed, unreadable};
@@ -100,13 +101,8 @@ enum HintedCopy {
 }
 
 impl HintStore {
-    pub fn new(
-        engine: Arc<dyn Engine>,
-        gauge: Arc<HintGauge>,
-        missed: Arc<Missed>,
-        stats: Arc<Stats>,
-        env: Env,
-    ) -> Self {
+    pub fn new(parts: &ReplicaParts) -> Self {
+        let ReplicaParts { engine, hints: gauge, missed, stats, env, .. } = parts.clone();
         HintStore { engine, gauge, missed, stats, env, in_flight: KeyCache::new(0), scanned: BTreeMap::new() }
     }
 

@@ -152,7 +152,7 @@ pub struct Replica {
 impl Replica {
     /// Creates the replica for the event-loop thread with index `arbiter`.
     pub fn new(parts: ReplicaParts, arbiter: usize) -> Replica {
-        let ReplicaParts { engine, stats, env, .. } = &parts;
+        let env = &parts.env;
         let mut rng = env.rng(arbiter as u64, Purpose::Incarnation);
         let life = new_life(&parts, &mut rng);
         let placement = Placement::new(parts.store, parts.ring.clone(), arbiter, env.arbiters());
@@ -171,13 +171,7 @@ impl Replica {
             deltas: Deltas::new(),
             snapshots: Snapshots::default(),
             admission: Admission::open(&parts),
-            hints: HintStore::new(
-                engine.clone(),
-                parts.hints.clone(),
-                parts.missed.clone(),
-                stats.clone(),
-                env.clone(),
-            ),
+            hints: HintStore::new(&parts),
             records,
             acceptor: Acceptor::open(&parts, arbiter),
             sweep: Sweep::default(),

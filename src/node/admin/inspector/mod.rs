@@ -163,7 +163,7 @@ impl Inspector {
         async move {
             let mut peers: Vec<PeerReport> = vec![];
             for (pool, coordinator) in pools.iter().zip(&coordinators) {
-                let links = pool.send(ReportPeers).await.map(|report| report.0).unwrap_or_default();
+                let links = pool.send(ReportPeers).await.unwrap_or_default();
                 let latencies = coordinator.send(ReportLatencies).await.unwrap_or_default();
                 describe::add_links(&mut peers, links);
                 for (store, p50, p95) in latencies {

@@ -151,7 +151,7 @@ impl NodeHandle {
     pub(crate) async fn peers_without_link(&self) -> BTreeSet<NodeId> {
         let mut nodes = BTreeSet::new();
         for pool in self.pools.iter() {
-            let links = pool.send(ReportPeers).await.map(|report| report.0).unwrap_or_default();
+            let links = pool.send(ReportPeers).await.unwrap_or_default();
             nodes.extend(links.iter().filter(|link| !link.up).map(|link| link.node));
         }
         nodes

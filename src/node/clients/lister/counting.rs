@@ -56,7 +56,7 @@ impl Lister {
             let mut owners = bucket.map_or(vec![], |bucket| near_set(&view, partition, bucket, self.parts.store));
             owners.extend(reading_set(&view, partition, n));
             let reaches = |owner: &&StoreId| **owner == self.parts.store || reached.binary_search(owner).is_ok();
-            let is_avoided = |owner: &&StoreId| self.impairments.is_avoided(**owner);
+            let is_avoided = |owner: &&StoreId| self.parts.impairments.is_avoided(**owner);
             let own = owners.iter().find(|owner| bucket.is_some() && **owner == self.parts.store);
             if let Some(owner) = own.or_else(|| owners.iter().filter(reaches).min_by_key(is_avoided)) {
                 let request = match bucket {

@@ -51,6 +51,7 @@ pub struct ListerParts {
     pub config: Arc<Config>,
     pub ring: SharedRing,
     pub health: SharedHealth,
+    pub(crate) impairments: Arc<SharedImpairments>,
     pub replicas: Arc<Vec<Addr<Replica>>>,
     pub stats: Arc<Stats>,
     pub env: Env,
@@ -59,7 +60,6 @@ pub struct ListerParts {
 /// The actor that serves listings and key counts.
 pub struct Lister {
     parts: ListerParts,
-    impairments: Arc<SharedImpairments>,
     stores: Stores,
     gathering: BTreeMap<u64, PendingPage>,
     counting: BTreeMap<u64, PendingCount>,
@@ -97,16 +97,11 @@ impl Lister {
         let stores = Stores::new(Origin::Lister, parts.store, parts.replicas.clone());
         Lister {
             parts,
-            impairments: Arc::default(),
             stores,
             gathering: BTreeMap::new(),
             counting: BTreeMap::new(),
             last_count: LastCount::default(),
         }
-    }
-
-    pub(crate) fn sharing(self, impairments: Arc<SharedImpairments>) -> Lister {
-        Lister { impairments, ..self }
     }
 
     fn begin(
@@ -148,7 +143,7 @@ impl Lister {
         let is_down = |store: &StoreId| *store != own && reached.binary_search(store).is_err();
         let near = near_set(&view, partition, &asked.request.bucket, own);
         let mut owners: Vec<StoreId> = reading_set(&view, partition, sizes.n).collect();
-        let unreliable = self.impairments.ranking.load().unreliable_among(&owners, |store| !is_down(&store));
+        let unreliable = self.parts.impairments.ranking.load().unreliable_among(&owners, |store| !is_down(&store));
         let is_down = |store: &StoreId| is_down(store) || unreliable.contains(store);
         if !near.is_empty()
             && let Ok(local) = read_sizes(&Options::default(), bucket, near.len() as u8)
@@ -158,7 +153,7 @@ impl Lister {
             (owners, sizes) = (near.clone(), local);
         }
         owners.cold_sort_by_key(|store| {
-            (*store != own, is_down(store), !near.contains(store), self.impairments.is_avoided(*store))
+            (*store != own, is_down(store), !near.contains(store), self.parts.impairments.is_avoided(*store))
         });
         let (coverage, step) = Coverage::start(sizes.needed, owners);
         let id = self.stores.number();

@@ -12,6 +12,7 @@ use kv_core::limits::Limits;
 use kv_core::request::{Answer, Change, Condition, Edit, Failure, Interpret, KeyState, Lifetime, Operation};
 
 use super::base::{Base, Confirmation};
+use crate::actors::coordinator::CoordinatorParts;
 use crate::actors::coordinator::request::{Job, Outcome};
 use crate::runtime::env::now;
 use crate::runtime::tasks;
@@ -60,14 +61,10 @@ pub(super) struct NewValue {
 }
 
 impl Executor {
-    pub fn new(
-        interpret: Interpret,
-        limits: Limits,
-        time_max: Duration,
-        workers: Workers,
-        coordinator: Recipient<Executed>,
-    ) -> Executor {
-        Executor { interpret, limits, time_max, workers, coordinator }
+    pub fn new(parts: &CoordinatorParts, coordinator: Recipient<Executed>) -> Executor {
+        let limits = parts.config.node.limits.object.clone();
+        let time_max = parts.config.node.timing.command_time_max();
+        Executor { interpret: parts.interpret, limits, time_max, workers: parts.env.workers().clone(), coordinator }
     }
 
     /// Executes the short requests at the start of `jobs`. If the first one is long, returns `None` and later sends the

@@ -45,10 +45,7 @@ pub struct Sequencer {
 
 impl Sequencer {
     pub fn new(parts: &CoordinatorParts, coordinator: Recipient<Executed>) -> Sequencer {
-        let limits = parts.config.node.limits.object.clone();
-        let workers = parts.env.workers().clone();
-        let time_max = parts.config.node.timing.command_time_max();
-        let executor = Executor::new(parts.interpret, limits, time_max, workers, coordinator);
+        let executor = Executor::new(parts, coordinator);
         Sequencer { queues: Queues::default(), cache: VersionCache::default(), executor, holds: Holds::default() }
     }
 
