@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use futures_util::FutureExt;
 use kv_config::Config;
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::Key;
@@ -17,8 +18,7 @@ use kv_core::ring::Member;
 use kv_storage::{self as storage, Engine};
 use kv_wire::message::{Examined, ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::report::{
-    AntiEntropyReport, HintsReport, Inspect, Inspection, LocateReport, NO_PASSWORD_GAUGE, PeerReport, RingReport, Role,
-    StatsReport, StatusReport, TransfersReport,
+    Inspect, Inspection, LocateReport, NO_PASSWORD_GAUGE, PeerReport, RingReport, Role, StatsReport, StatusReport,
 };
 use tokio::sync::oneshot;
 
@@ -184,51 +184,6 @@ impl Inspector {
         Inspection::Service { node: self.parts.config.node.id, service: self.parts.gateway.service().map(Box::new) }
     }
 
-    fn transfers(&self) -> ResponseFuture<Inspection> {
-        let mover = self.mover.clone();
-        Box::pin(async move {
-            let report = match mover {
-                // The actor has stopped if the node is shutting down.
-                Some(mover) => mover.send(ReportTransfers).await.unwrap_or_default(),
-                None => TransfersReport::default(),
-            };
-            Inspection::Transfers(Box::new(report))
-        })
-    }
-
-    fn hints(&self) -> ResponseFuture<Inspection> {
-        let handoff = self.handoff.clone();
-        Box::pin(async move {
-            let report = match handoff {
-                Some(handoff) => handoff.send(ReportHints).await.unwrap_or_default(),
-                None => HintsReport::default(),
-            };
-            Inspection::Hints(Box::new(report))
-        })
-    }
-
-    fn anti_entropy(&self) -> ResponseFuture<Inspection> {
-        let anti_entropy = self.anti_entropy.clone();
-        Box::pin(async move {
-            let report = match anti_entropy {
-                Some(anti_entropy) => anti_entropy.send(ReportAntiEntropy).await.unwrap_or_default(),
-                None => AntiEntropyReport::default(),
-            };
-            Inspection::AntiEntropy(Box::new(report))
-        })
-    }
-
-    fn repair(&self, start: StartRepair) -> ResponseFuture<Inspection> {
-        let anti_entropy = self.anti_entropy.clone();
-        Box::pin(async move {
-            let pairs = match anti_entropy {
-                Some(anti_entropy) => anti_entropy.send(start).await.unwrap_or_default(),
-                None => 0,
-            };
-            Inspection::Repairing { pairs }
-        })
-    }
-
     fn cluster(&self) -> ResponseFuture<Inspection> {
         let (parts, peers) = (self.parts.clone(), self.peers());
         Box::pin(async move {
@@ -246,6 +201,16 @@ impl Inspector {
             Inspection::Cluster(Box::new(facts.report()))
         })
     }
+}
+
+/// The actor's answer, or the default if the actor has stopped because the node is shutting down.
+async fn ask<A, M>(actor: Option<Addr<A>>, request: M) -> M::Result
+where
+    A: Actor<Context = Context<A>> + Handler<M>,
+    M: Message<Result: Default + Send> + Send + 'static,
+{
+    let Some(actor) = actor else { return Default::default() };
+    actor.send(request).await.unwrap_or_default()
 }
 
 impl InspectorParts {
@@ -337,11 +302,21 @@ impl Handler<Show> for Inspector {
             Inspect::Status => self.status(),
             Inspect::Service => Box::pin(std::future::ready(self.service())),
             Inspect::Cluster => self.cluster(),
-            Inspect::Transfers => self.transfers(),
-            Inspect::Hints => self.hints(),
+            Inspect::Transfers => {
+                Box::pin(ask(self.mover.clone(), ReportTransfers).map(|report| Inspection::Transfers(report.into())))
+            }
+            Inspect::Hints => {
+                Box::pin(ask(self.handoff.clone(), ReportHints).map(|report| Inspection::Hints(report.into())))
+            }
             Inspect::Tombstones(bucket) => self.tombstones(bucket),
-            Inspect::AntiEntropy => self.anti_entropy(),
-            Inspect::Repair { bucket, all } => self.repair(StartRepair { bucket, all }),
+            Inspect::AntiEntropy => {
+                let report = ask(self.anti_entropy.clone(), ReportAntiEntropy);
+                Box::pin(report.map(|report| Inspection::AntiEntropy(report.into())))
+            }
+            Inspect::Repair { bucket, all } => {
+                let pairs = ask(self.anti_entropy.clone(), StartRepair { bucket, all });
+                Box::pin(pairs.map(|pairs| Inspection::Repairing { pairs }))
+            }
             Inspect::Locate(key) => self.locate(key),
         }
     }

@@ -8,7 +8,7 @@ use kv_core::reap::queue::{self, Entry};
 use kv_storage::Space;
 use kv_wire::report::{Inspection, ReapReport, TombstonesReport};
 
-use super::{Inspector, InspectorParts};
+use super::{Inspector, InspectorParts, ask};
 use crate::repair::reap::messages::ReportReaping;
 use crate::stats::Counter;
 
@@ -17,15 +17,9 @@ const SCAN: usize = 1024;
 
 impl Inspector {
     pub(super) fn tombstones(&self, bucket: Option<Bytes>) -> ResponseFuture<Inspection> {
-        let (parts, reaper) = (self.parts.clone(), self.reaper.clone());
-        Box::pin(async move {
-            let reaping = match reaper {
-                // The reaper has stopped if the node is shutting down.
-                Some(reaper) => reaper.send(ReportReaping).await.unwrap_or_default(),
-                None => ReapReport::default(),
-            };
-            Inspection::Tombstones(Box::new(count(parts, bucket, reaping).await))
-        })
+        let parts = self.parts.clone();
+        let reaping = ask(self.reaper.clone(), ReportReaping);
+        Box::pin(async move { Inspection::Tombstones(Box::new(count(parts, bucket, reaping.await).await)) })
     }
 }
 
