@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::ephemeral::{self, EphemeralNode, EphemeralNodes};
 use super::failure::path;
+use super::watching::WatchError;
 use super::{Gateway, read, watching};
 use crate::clients::admission::Admission;
 
@@ -160,7 +161,8 @@ impl GatewayConnection {
             biased;
             watched = watching => match watched {
                 Ok(Ok(watched)) => Ok(TreeAnswer::Watched(watched)),
-                Ok(Err(not)) => Err(not.into_failure(|error| self.gateway.service_failure(error))),
+                Ok(Err(WatchError::Service(error))) => Err(self.gateway.service_failure(error)),
+                Ok(Err(error @ WatchError::TooMany)) => Err(TreeFailure::Invalid { reason: error.to_string() }),
                 Err(_) => Ok(TreeAnswer::Unchanged),
             },
             // `self` owns the sender, so this cannot fail.

@@ -3,10 +3,11 @@
 //! The watch is set before the read, so a change between the read and the wait is not missed. Changes are detected by
 //! comparing digests, so spurious wake-ups and reverted changes are not reported.
 
-use kv_coordination::api::{Error, Session, Watch};
+use futures_util::future::select_all;
+use kv_coordination::api::{Error, Session};
 use kv_coordination::tree::{Path, Refusal};
 use kv_coordination::watch::Watched as Scope;
-use kv_wire::tree::{NodeStat, Seen, TreeFailure, Watched, WatchedNode};
+use kv_wire::tree::{NodeStat, Seen, Watched, WatchedNode};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::read::{stat, walk};
@@ -14,27 +15,12 @@ use super::read::{stat, walk};
 /// The largest subtree that can be watched. The whole subtree is read again on each change.
 pub(super) const WATCHED_MAX: usize = 1_000;
 
+#[derive(Debug, thiserror::Error)]
 pub(super) enum WatchError {
-    Service(Error),
+    #[error(transparent)]
+    Service(#[from] Error),
+    #[error("the subtree has more than {WATCHED_MAX} znodes; watch a smaller subtree")]
     TooMany,
-}
-
-impl From<Error> for WatchError {
-    fn from(error: Error) -> WatchError {
-        WatchError::Service(error)
-    }
-}
-
-impl WatchError {
-    pub fn into_failure(self, to_failure: impl FnOnce(Error) -> TreeFailure) -> TreeFailure {
-        match self {
-            WatchError::Service(error) => to_failure(error),
-            WatchError::TooMany => {
-                let reason = format!("the subtree has more than {WATCHED_MAX} znodes; watch a smaller subtree");
-                TreeFailure::Invalid { reason }
-            }
-        }
-    }
 }
 
 /// Returns as soon as the watched state differs from `seen`. Cancel-safe.
@@ -44,7 +30,12 @@ pub(super) async fn watch(
     subtree: bool,
     seen: Option<Seen>,
 ) -> Result<Watched, WatchError> {
-    let mut watches = Watches::begin(session, path, subtree).await?;
+    // A single znode needs two watches: one for its data and one for its children.
+    let scopes: &[Scope] = if subtree { &[Scope::Subtree] } else { &[Scope::Node, Scope::Children] };
+    let mut watches = vec![];
+    for scope in scopes {
+        watches.push(session.watch(path, *scope).await?);
+    }
     loop {
         let mut watched = read(session, path, subtree).await?;
         if seen.is_some_and(|seen| watched.seen.revision < seen.revision) {
@@ -56,32 +47,8 @@ pub(super) async fn watch(
         if seen.is_none_or(|seen| watched.seen.digest != seen.digest) {
             return Ok(watched);
         }
-        watches.next().await?;
-    }
-}
-
-struct Watches {
-    first: Box<dyn Watch>,
-    /// A single znode needs two watches: one for its data and one for its children.
-    second: Option<Box<dyn Watch>>,
-}
-
-impl Watches {
-    async fn begin(session: &dyn Session, path: &Path, subtree: bool) -> Result<Watches, Error> {
-        if subtree {
-            return Ok(Watches { first: session.watch(path, Scope::Subtree).await?, second: None });
-        }
-        let first = session.watch(path, Scope::Node).await?;
-        Ok(Watches { first, second: Some(session.watch(path, Scope::Children).await?) })
-    }
-
-    async fn next(&mut self) -> Result<(), Error> {
-        let Some(second) = &mut self.second else { return self.first.changed().await };
-        tokio::select! {
-            biased;
-            changed = self.first.changed() => changed,
-            changed = second.changed() => changed,
-        }
+        let (changed, ..) = select_all(watches.iter_mut().map(|watch| watch.changed())).await;
+        changed?;
     }
 }
 
