@@ -100,16 +100,16 @@ impl Admitted {
 }
 
 enum Rejection {
-    /// Already recorded in the audit log.
-    Denied(Denied),
-    /// Already logged.
+    /// Already recorded in the log or in the audit log.
     Logged(String),
     Refused(Refusal),
 }
 
 impl From<Denied> for Rejection {
     fn from(denied: Denied) -> Rejection {
-        Rejection::Denied(denied)
+        let how =
+            if denied == Denied::Plain { ": set KV_TLS for kv-cli, or tls in a node's configuration" } else { "" };
+        Rejection::Logged(denied.told() + how)
     }
 }
 
@@ -157,9 +157,6 @@ impl Handshake {
             Ok(None) => return Ok(None),
             Ok(Some((hello, target))) => match self.admit(&hello, &mut reader).await {
                 Ok((welcome, admitted)) => (welcome, Ok(Some(admitted.bound_for(target)))),
-                Err(Rejection::Denied(denied)) => {
-                    (Welcome::Refused(Refusal::Unproven { reason: denial_reason(&denied) }), Ok(None))
-                }
                 Err(Rejection::Logged(reason)) => (Welcome::Refused(Refusal::Unproven { reason }), Ok(None)),
                 Err(Rejection::Refused(refusal)) => (Welcome::Refused(refusal.clone()), Err(io::Error::other(refusal))),
             },
@@ -396,11 +393,6 @@ fn is_unrestricted_password(guard: &Guard, password: &Secret) -> bool {
     let digest = password.digest();
     let mut unrestricted = users.acl_users().values().filter(|user| user.is_on && user.permissions.allows_everything());
     unrestricted.any(|user| user.passwords.listed().contains(&digest))
-}
-
-fn denial_reason(denied: &Denied) -> String {
-    let how = if *denied == Denied::Plain { ": set KV_TLS for kv-cli, or tls in a node's configuration" } else { "" };
-    denied.told() + how
 }
 
 fn accepted(version: u16, node: &NodeHandle) -> Welcome {

@@ -3,11 +3,10 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use kv_core::id::NodeId;
 use kv_node::NodeHandle;
 use kv_node::clients::admission::Permit;
-use kv_wire::frame::{self, GREETING};
+use kv_wire::dial::send;
 use kv_wire::net::{Destination, Stream};
 use kv_wire::relay::RelayAnswer;
 use kv_wire::report::Inspection;
@@ -30,10 +29,7 @@ pub(super) async fn serve(
         None => Err(format!("node {} has too many connections (limits.connections_max)", node.config.node.id)),
     };
     let answer: RelayAnswer = connected.as_ref().map(|_| ()).map_err(String::clone);
-    let mut encoded = BytesMut::new();
-    frame::encode(&answer, GREETING.frame_bytes_max, &mut encoded);
-    client.write_all(&encoded).await?;
-    client.flush().await?;
+    send(&mut client, &answer).await?;
     let Ok(upstream) = connected else { return client.shutdown().await };
     let ((from_client, to_client), (from_target, to_target)) = (split(client), split(upstream));
     tokio::try_join!(copy(from_client, to_target, idle), copy(from_target, to_client, idle)).map(drop)

@@ -3,15 +3,14 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use kv_coordination::nookeeper::types::RaftId;
 use kv_coordination::registry;
 use kv_wire::boxed;
-use kv_wire::frame::{self, FrameReader, GREETING};
+use kv_wire::dial::send;
+use kv_wire::frame::{FrameReader, GREETING};
 use kv_wire::handshake::{Keeper, VERSION_10};
 use kv_wire::join::{Admission, Join, Joined};
 use kv_wire::net::{Detached, Stream};
-use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use super::{Reception, register};
@@ -57,14 +56,8 @@ impl Reception {
         let mut reader = FrameReader::new(stream, GREETING);
         let Ok(question) = timeout(IO_TIMEOUT, reader.read_one::<Join>()).await else { return Ok(()) };
         let Some(join) = question? else { return Ok(()) };
-        let mut answer = BytesMut::new();
-        frame::encode(&decide(join).await, GREETING.frame_bytes_max, &mut answer);
-        let stream = reader.get_mut();
-        timeout(IO_TIMEOUT, async {
-            stream.write_all(&answer).await?;
-            stream.flush().await
-        })
-        .await?
+        let answer = decide(join).await;
+        timeout(IO_TIMEOUT, send(reader.get_mut(), &answer)).await?
     }
 
     async fn admit(&self, join: &Join, version: u16, users_version: Option<u64>, wall_ms: u64) -> Joined {

@@ -3,14 +3,12 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::BytesMut;
-use kv_wire::dial::{DialError, dial};
-use kv_wire::frame::{self, FrameReader, GREETING};
+use kv_wire::dial::{DialError, dial, send};
+use kv_wire::frame::{FrameReader, GREETING};
 use kv_wire::handshake::{Hello, Keeper, Refusal, Role, Welcome};
 use kv_wire::join::{Join, Joined};
 use kv_wire::net::Stream;
 use kv_wire::tls::Transport;
-use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 /// A member answers a join request after three Raft writes, which take seconds between distant nodes.
@@ -49,11 +47,8 @@ impl JoinClient {
     }
 
     async fn exchange(mut stream: Stream, join: &Join, limit: Duration) -> Result<Joined, DialError> {
-        let mut question = BytesMut::new();
-        frame::encode(join, GREETING.frame_bytes_max, &mut question);
         let exchange = async {
-            stream.write_all(&question).await?;
-            stream.flush().await?;
+            send(&mut stream, join).await?;
             FrameReader::new(stream, GREETING).read_one().await
         };
         match timeout(limit, exchange).await {
