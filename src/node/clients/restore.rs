@@ -20,10 +20,9 @@ use kv_wire::restore::{EncodedKey, ImportPage, RestorePage, Restored};
 use rand::RngExt;
 
 use crate::NodeHandle;
-use crate::actors::replica::messages::{Envelope, ReplicaBatch};
-use crate::peers::stores::{ChannelSink, Origin, arbiter_of, millis};
+use crate::peers::stores::{arbiter_of, millis};
 use crate::redis::Feature;
-use crate::runtime::env::{Purpose, now};
+use crate::runtime::env::Purpose;
 
 /// Any other collection needs the checks of a merge.
 fn is_plain(object: &Bytes, allows_collections: bool) -> bool {
@@ -119,15 +118,7 @@ impl NodeHandle {
             (self.config.node.timing.request_timeout(), arbiter_of(partition, self.replicas.len()));
         let request = RepairRequest::Ingest { epoch, deadline_ms: millis(timeout), objects };
         let message = move |id| PeerMessage { id, request: PeerRequest::Repair { partition, request } };
-        let mut answers = if store == self.start.store {
-            let (sink, answers) = ChannelSink::open(store);
-            let questions = vec![Envelope::new(partition, now(), message(Origin::Scripts.number(0)))];
-            self.replicas[arbiter].do_send(ReplicaBatch { questions, sink });
-            answers
-        } else {
-            self.ask_peers(arbiter, Some(vec![store]), timeout, message)
-        };
-        match tokio::time::timeout(timeout, answers.recv()).await.ok()?? {
+        match self.ask_store(arbiter, store, partition, message).await? {
             PeerReply { response: PeerResponse::Ingested { rest }, .. } => {
                 Some(rest.into_iter().map(|(key, _)| key).collect())
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use futures_util::future::OptionFuture;
-use kv_core::id::StoreId;
+use kv_core::id::{Partition, StoreId};
 use kv_core::sync::lock;
 use kv_wire::message::{ToCoordinator, ToReplica};
 use kv_wire::peer::{PeerMessage, PeerReply, PeerRequest, PeerResponse};
@@ -17,22 +17,31 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep_until;
 
 use crate::NodeHandle;
+use crate::actors::replica::messages::{Envelope, ReplicaBatch};
 use crate::cluster::view::SharedHealth;
-use crate::peers::stores::{Origin, PeerSend, StoreEvent};
+use crate::peers::stores::{ChannelSink, Origin, PeerSend, StoreEvent, arbiter_of};
 use crate::runtime::env::{Moment, now};
 use crate::runtime::tasks;
 
 impl NodeHandle {
-    /// Sends a request to `peers`, or to all reachable ones, and returns their answers as they arrive. The channel
-    /// closes once each peer has answered, failed or timed out.
-    pub(crate) fn ask_peers(
+    /// Sends a request to the partition's replica in any store. `None` if it fails to arrive or to answer in time.
+    pub(crate) async fn ask_store(
         &self,
         arbiter: usize,
-        peers: Option<Vec<StoreId>>,
-        timeout: Duration,
+        store: StoreId,
+        partition: Partition,
         request: impl FnOnce(u64) -> ToReplica,
-    ) -> UnboundedReceiver<ToCoordinator> {
-        self.peer_caller(arbiter).ask(peers, timeout, request)
+    ) -> Option<ToCoordinator> {
+        let timeout = self.config.node.timing.request_timeout();
+        let mut answers = if store == self.start.store {
+            let (sink, answers) = ChannelSink::open(store);
+            let questions = vec![Envelope::new(partition, now(), request(Origin::Scripts.number(0)))];
+            self.replicas[arbiter_of(partition, self.replicas.len())].do_send(ReplicaBatch { questions, sink });
+            answers
+        } else {
+            self.peer_caller(arbiter).ask(Some(vec![store]), timeout, request)
+        };
+        tokio::time::timeout(timeout, answers.recv()).await.ok()?
     }
 
     /// Sends the request at once, and resolves to the responses.
@@ -43,7 +52,7 @@ impl NodeHandle {
         request: PeerRequest,
         timeout: Duration,
     ) -> impl Future<Output = Vec<PeerResponse>> + use<> {
-        let mut answers = self.ask_peers(arbiter, peers, timeout, move |id| PeerMessage { id, request });
+        let mut answers = self.peer_caller(arbiter).ask(peers, timeout, move |id| PeerMessage { id, request });
         async move {
             let mut responses = vec![];
             while let Some(answer) = answers.recv().await {
@@ -70,7 +79,8 @@ pub(crate) struct PeerCaller {
 }
 
 impl PeerCaller {
-    /// See [`NodeHandle::ask_peers`].
+    /// Sends a request to `peers`, or to all reachable ones, and returns their answers as they arrive. The channel
+    /// closes once each peer has answered, failed or timed out.
     pub fn ask(
         &self,
         peers: Option<Vec<StoreId>>,

@@ -12,12 +12,9 @@ use kv_core::id::StoreId;
 use kv_core::key::Key;
 use kv_core::version::{Context, Object};
 use kv_wire::message::{ToCoordinator, ToReplica};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::NodeHandle;
-use crate::actors::replica::messages::{Envelope, ReplicaBatch};
-use crate::peers::stores::{ChannelSink, Origin, arbiter_of};
-use crate::runtime::env::now;
 
 /// Both are small, because each answer carries a whole value.
 const CONCURRENT_KEYS: usize = 8;
@@ -94,18 +91,9 @@ impl NodeHandle {
     }
 
     async fn context(&self, arbiter: usize, key: Key, store: StoreId) -> Option<Context> {
-        let (partition, limit) = (self.ring.load().ring.partition_of(&key), self.config.node.timing.request_timeout());
-        let request = move |id| ToReplica::Examine { id, key };
-        let mut answers = if store == self.start.store {
-            let (sink, receiver) = ChannelSink::open(store);
-            let questions = vec![Envelope::new(partition, now(), request(Origin::Scripts.number(0)))];
-            let batch = ReplicaBatch { questions, sink };
-            self.replicas[arbiter_of(partition, self.replicas.len())].do_send(batch);
-            receiver
-        } else {
-            self.ask_peers(arbiter, Some(vec![store]), limit, request)
-        };
-        let ToCoordinator::Examined { result, .. } = timeout(limit, answers.recv()).await.ok()?? else { return None };
+        let partition = self.ring.load().ring.partition_of(&key);
+        let answer = self.ask_store(arbiter, store, partition, move |id| ToReplica::Examine { id, key }).await?;
+        let ToCoordinator::Examined { result, .. } = answer else { return None };
         match result.ok()?.object {
             Some(object) => Some(Object::decode(&object.0).ok()?.context),
             None => Some(Context::default()),

@@ -123,7 +123,7 @@ impl NodeHandle {
 
     /// Returns the first source that matches the request.
     async fn broadcast(&self, request: ScriptRequest) -> Option<Bytes> {
-        let mut answers = self.ask_peers(0, None, PEER_TIMEOUT, move |id| ToReplica::Script { id, request });
+        let mut answers = self.peer_caller(0).ask(None, PEER_TIMEOUT, move |id| ToReplica::Script { id, request });
         loop {
             if let ToCoordinator::Script { source: Some(source), .. } = answers.recv().await?
                 && request == ScriptRequest::Find(digest_of(&source))

@@ -93,7 +93,7 @@ impl NodeHandle {
     /// The samples of the peers that answer.
     #[boxed]
     pub async fn peer_samples(&self) -> Vec<Sample> {
-        let mut answers = self.ask_peers(0, None, PEER_TIMEOUT, |id| ToReplica::Sample { id });
+        let mut answers = self.peer_caller(0).ask(None, PEER_TIMEOUT, |id| ToReplica::Sample { id });
         let mut samples = vec![];
         while let Some(answer) = answers.recv().await {
             if let ToCoordinator::Sample { sample, .. } = answer {

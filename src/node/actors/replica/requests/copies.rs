@@ -1,10 +1,8 @@
 //! Starts and finishes the [copies](crate::actors::replica::copies) of large collections.
 
-use std::sync::Arc;
-
 use actix::prelude::*;
 use bytes::Bytes;
-use kv_core::id::{Epoch, Partition, StoreId};
+use kv_core::id::{Epoch, Partition};
 use kv_core::key::Key;
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
 use kv_wire::peer::{PeerReply, PeerResponse};
@@ -12,10 +10,11 @@ use kv_wire::peer::{PeerReply, PeerResponse};
 use crate::actors::replica::Replica;
 use crate::actors::replica::copies::{CopyKind, PendingStore, VerifyPages};
 use crate::actors::replica::copy_task::{CopyError, CopyTask, Prepared};
-use crate::actors::replica::messages::{Envelope, Question, ReplicaBatch, ReplicaSink};
+use crate::actors::replica::messages::{Envelope, Question, ReplicaBatch};
 use crate::actors::replica::records::object_of;
 use crate::actors::replica::turn::{Outcome, Reply};
 use crate::peers::peer_calls::PeerCaller;
+use crate::peers::stores::ChannelSink;
 use crate::runtime::env::now;
 use crate::runtime::tasks;
 
@@ -118,21 +117,12 @@ impl Handler<VerifyPages> for Replica {
         if self.is_halting || self.copies.is_running(&key) {
             return;
         }
-        let (partition, sink) = (self.parts.ring.load().ring.partition_of(&key), Arc::new(Discard(self.parts.store)));
+        let partition = self.parts.ring.load().ring.partition_of(&key);
+        // Nobody waits for the reply.
+        let (sink, _) = ChannelSink::open(self.parts.store);
         let store = PendingStore { id: 0, partition, epoch: Epoch::default(), expires: now(), key, hint: None, sink };
         // The next read of a lost page tries again.
         let _ = self.start_copy(store, CopyKind::Verify, ctx);
-    }
-}
-
-/// Drops the replies of the local store.
-struct Discard(StoreId);
-
-impl ReplicaSink for Discard {
-    fn answer(&self, _: Vec<ToCoordinator>) {}
-
-    fn asker(&self) -> StoreId {
-        self.0
     }
 }
 
