@@ -53,6 +53,7 @@ impl Admission {
     }
 
     /// All checks for a write, except [`Admission::check_space`].
+    #[inline]
     pub fn check_write(&self, turn: &Turn, expires: Moment) -> Check {
         self.check_deadline(turn, expires)?;
         self.check_disk()?;
@@ -101,7 +102,7 @@ impl Admission {
     }
 
     /// Rejects a write that would become durable only after its deadline.
-    pub fn check_disk_delay(&self, turn: &Turn, expires: Moment) -> Check {
+    fn check_disk_delay(&self, turn: &Turn, expires: Moment) -> Check {
         if turn.now + self.disk.delay() > expires {
             return Err(ReplicaError::Overloaded("the request's timeout".into()));
         }

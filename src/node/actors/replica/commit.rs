@@ -20,7 +20,10 @@ pub(super) struct CommitQueue {
     batch: Batch,
     is_submit_scheduled: bool,
     replies: BTreeMap<Ticket, Vec<Replies>>,
-    waiters: FlushWaiters,
+    /// The ticket of the last batch that is durable or has failed.
+    flushed: Ticket,
+    /// Dropping a sender wakes the task that waits for its ticket.
+    waiters: Vec<(Ticket, oneshot::Sender<()>)>,
 }
 
 impl CommitQueue {
@@ -54,7 +57,7 @@ impl CommitQueue {
     /// Holds back replies until `ticket` has been flushed.
     pub fn defer(&mut self, ticket: Ticket, sink: &Arc<dyn ReplicaSink>, answers: Vec<ToCoordinator>) {
         debug_assert!(
-            self.waiters.flushed < ticket && ticket <= self.next_ticket(),
+            self.flushed < ticket && ticket <= self.next_ticket(),
             "a reply waits for batch {ticket}, which is neither in flight nor the next one"
         );
         self.replies.entry(ticket).or_default().push((sink.clone(), answers));
@@ -62,59 +65,49 @@ impl CommitQueue {
 
     /// Records that every batch up to `ticket` is durable or has failed, and returns the replies that waited for them.
     pub fn on_flushed(&mut self, ticket: Ticket) -> impl Iterator<Item = Replies> + use<> {
-        debug_assert_eq!(ticket, self.waiters.flushed + 1, "the disk writer reports each batch once, in order");
+        debug_assert_eq!(ticket, self.flushed + 1, "the disk writer reports each batch once, in order");
         debug_assert!(ticket <= self.submitted, "batch {ticket} is reported, but was never submitted");
-        self.waiters.flushed(ticket);
+        self.flushed = ticket;
+        self.waiters.retain(|(awaited, _)| *awaited > ticket);
         let later = self.replies.split_off(&(ticket + 1));
         std::mem::replace(&mut self.replies, later).into_values().flatten()
     }
 
     /// Resolves once every change appended so far is durable or has failed.
     pub fn settled(&mut self) -> impl Future<Output = ()> + use<> {
-        let settled = self.waiters.wait_for(self.submitted + Ticket::from(!self.batch.changes.is_empty()));
-        // A replica that has stopped has nothing in flight.
-        async move { settled.await.unwrap_or(()) }
-    }
-}
-
-#[derive(Default)]
-struct FlushWaiters {
-    flushed: Ticket,
-    /// In ticket order.
-    waiting: Vec<(Ticket, oneshot::Sender<()>)>,
-}
-
-impl FlushWaiters {
-    fn flushed(&mut self, ticket: Ticket) {
-        self.flushed = ticket;
-        let due = self.waiting.partition_point(|(waits_for, _)| *waits_for <= ticket);
-        for (_, waiter) in self.waiting.drain(..due) {
-            let _ = waiter.send(());
+        let (sender, settled) = oneshot::channel();
+        let last = self.submitted + Ticket::from(!self.batch.changes.is_empty());
+        if last > self.flushed {
+            self.waiters.push((last, sender));
         }
-    }
-
-    fn wait_for(&mut self, ticket: Ticket) -> oneshot::Receiver<()> {
-        let (sender, receiver) = oneshot::channel();
-        self.waiting.push((ticket, sender));
-        self.flushed(self.flushed);
-        receiver
+        // The sender is also dropped with a replica that has stopped, which has nothing in flight.
+        async move { settled.await.unwrap_or(()) }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     #[test]
     fn a_waiter_waits_only_for_earlier_batches() {
-        let mut waiters = FlushWaiters::default();
-        assert!(waiters.wait_for(0).try_recv().is_ok(), "nothing was accepted yet");
-        let (mut early, mut late) = (waiters.wait_for(2), waiters.wait_for(3));
-        waiters.flushed(1);
-        assert!(early.try_recv().is_err());
-        waiters.flushed(2);
-        assert!(early.try_recv().is_ok() && late.try_recv().is_err());
-        waiters.flushed(4);
-        assert!(late.try_recv().is_ok() && waiters.wait_for(4).try_recv().is_ok());
+        let mut queue = CommitQueue::default();
+        assert!(queue.settled().now_or_never().is_some(), "nothing was accepted yet");
+        queue.take_batch(true);
+        queue.take_batch(true);
+        let mut early = Box::pin(queue.settled());
+        let mut batch = Batch::default();
+        batch.remove(kv_storage::Space::Meta, &b"key"[..]);
+        queue.append(batch);
+        let mut late = Box::pin(queue.settled());
+        drop(queue.on_flushed(1));
+        assert!(early.as_mut().now_or_never().is_none());
+        drop(queue.on_flushed(2));
+        assert!(early.now_or_never().is_some() && late.as_mut().now_or_never().is_none());
+        queue.take_batch(false);
+        drop(queue.on_flushed(3));
+        assert!(late.now_or_never().is_some() && queue.settled().now_or_never().is_some());
     }
 }

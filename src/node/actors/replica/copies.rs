@@ -20,6 +20,7 @@ use kv_wire::peer::{PageRequest, PeerMessage, PeerRequest};
 use tokio::sync::Semaphore;
 
 use super::copy_task::FETCH_BYTES_MAX;
+use super::held::HeldRequest;
 use super::messages::{Envelope, OwnQuestion, Question, ReplicaSink};
 use super::parking::payload_bytes;
 use super::turn::Check;
@@ -43,11 +44,9 @@ pub(super) enum CopyKind {
     Verify,
 }
 
-type WaitingRequest = (Arc<dyn ReplicaSink>, Envelope);
-
 /// The keys that are being copied, and their waiting requests.
 pub(super) struct Copies {
-    waiting: BTreeMap<Key, VecDeque<WaitingRequest>>,
+    waiting: BTreeMap<Key, VecDeque<HeldRequest>>,
     /// The number and size of the copies and waiting requests.
     requests: usize,
     bytes: usize,
@@ -85,7 +84,7 @@ impl Copies {
     }
 
     /// Returns the requests that have waited.
-    pub fn end(&mut self, key: &Key, bytes: usize) -> VecDeque<WaitingRequest> {
+    pub fn end(&mut self, key: &Key, bytes: usize) -> VecDeque<HeldRequest> {
         debug_assert!(self.is_running(key), "a key's writes wait until its copy has ended");
         let requests = self.waiting.remove(key).unwrap_or_default();
         self.requests -= 1 + requests.len();

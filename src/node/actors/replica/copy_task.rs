@@ -211,8 +211,7 @@ impl Source {
     }
 
     async fn ask(&self, request: PageRequest) -> Result<PeerResponse, ReplicaError> {
-        let request = PeerRequest::Pages { key: self.key.clone(), request };
-        let message = move |id| PeerMessage { id, request };
+        let message = |id| self.message(id, request);
         match self.peers.ask(Some(vec![self.store]), READ_TIMEOUT, message).recv().await {
             Some(PeerReply { response, .. }) => Ok(response),
             Some(ToCoordinator::Failed { error: error @ ReplicaError::MissingPages, .. }) => Err(error),

@@ -40,7 +40,7 @@ const ROUND_FACTOR: u64 = 4;
 const ROUND_BYTES_MIN: u64 = 1 << 20;
 
 /// Each start of a store has one log per event loop.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct LogId {
     pub start: u64,
     pub arbiter: u16,
@@ -56,6 +56,7 @@ impl LogId {
     }
 }
 
+#[derive(Default)]
 pub struct ChangeLog {
     id: LogId,
     head_key: Bytes,
@@ -84,23 +85,7 @@ pub struct ChangeLog {
 
 impl ChangeLog {
     pub fn new(id: LogId, round_bytes: Option<u64>) -> ChangeLog {
-        ChangeLog {
-            id,
-            head_key: id.key(HEAD),
-            rejected_key: id.key(REJECTED),
-            round_bytes,
-            segments: VecDeque::new(),
-            unwritten: Batch::default(),
-            tail: BytesMut::new(),
-            tail_start: 0,
-            first: 0,
-            round: 0,
-            durable: 0,
-            submitted: 0,
-            in_flight: VecDeque::new(),
-            head_bytes: 0,
-            replaced_bytes: 0,
-        }
+        ChangeLog { id, head_key: id.key(HEAD), rejected_key: id.key(REJECTED), round_bytes, ..ChangeLog::default() }
     }
 
     fn end(&self) -> u64 {

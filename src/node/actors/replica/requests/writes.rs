@@ -17,7 +17,6 @@ use crate::actors::replica::messages::OwnAnswer;
 use crate::actors::replica::pages::{PageChanges, replica_error};
 use crate::actors::replica::records::{MergeBase, needs_long_join};
 use crate::actors::replica::turn::{Check, Outcome, Reply, Turn, malformed};
-use crate::runtime::env::Moment;
 use crate::stats::Counter;
 use crate::store::disk::Ticket;
 
@@ -33,7 +32,8 @@ impl Replica {
         until: Option<Timestamp>,
     ) -> Outcome {
         let Header { id, partition, expires } = header;
-        self.admit_mint(turn, expires)?;
+        // A write that is refused here has had no effect anywhere, so another replica can still mint it.
+        self.admission.check_write(turn, expires)?;
         self.hints.admit(turn, hint, partition, key)?;
         let cache_index = self.records.load(partition, key)?;
         // This is a copy. Until `Replica::write`, a failure leaves the key as it was.
@@ -104,15 +104,6 @@ impl Replica {
         self.write(turn, partition, cache_index, CachedRecord::new(&minted.record, record), pages, hint)?;
         // This replica counts towards the quorum only after its fsync.
         Ok(Reply::WhenDurable(turn.ticket, ack))
-    }
-
-    /// A write that is refused here has had no effect anywhere, so another replica can still mint it.
-    #[inline]
-    fn admit_mint(&mut self, turn: &mut Turn, expires: Moment) -> Check {
-        self.admission.check_deadline(turn, expires)?;
-        self.admission.check_disk()?;
-        self.admission.check_not_departing(turn)?;
-        self.admission.check_disk_delay(turn, expires)
     }
 
     /// Acts as this replica's Paxos acceptor: refuses a round's write if its claim or its base is outdated, and moves
