@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hashlink::LinkedHashMap;
+use hex::FromHex;
 use kv_core::sync::lock;
 use kv_wire::message::{ScriptRequest, ToCoordinator, ToReplica};
 use sha1::{Digest as _, Sha1};
@@ -27,23 +28,13 @@ fn digest_of(source: &[u8]) -> Digest {
     Sha1::digest(source).into()
 }
 
-fn parse_digest(hex: &[u8]) -> Option<Digest> {
-    let hex: &[u8; 40] = hex.try_into().ok()?;
-    let mut digest = Digest::default();
-    for (index, digit) in hex.iter().enumerate() {
-        digest[index / 2] = (digest[index / 2] << 4) | char::from(*digit).to_digit(16)? as u8;
-    }
-    Some(digest)
-}
-
-fn format_digest(digest: &Digest) -> String {
-    let nibbles = digest.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    nibbles.map(|nibble| char::from(b"0123456789abcdef"[usize::from(nibble)])).collect()
+fn parse_digest(text: &[u8]) -> Option<Digest> {
+    Digest::from_hex(text).ok()
 }
 
 /// The SHA-1 of `data` in lowercase hexadecimal.
 pub fn sha1_hex(data: &[u8]) -> String {
-    format_digest(&digest_of(data))
+    hex::encode(digest_of(data))
 }
 
 /// The scripts of one node, shared by all its connections.
@@ -83,7 +74,7 @@ impl ScriptCache {
     pub fn insert(&self, source: &[u8]) -> String {
         let digest = digest_of(source);
         lock(&self.0).insert(digest, source);
-        format_digest(&digest)
+        hex::encode(digest)
     }
 
     /// Looks up a hexadecimal digest, in either case, on this node only.

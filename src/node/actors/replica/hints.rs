@@ -3,13 +3,14 @@
 //! The copy is an ordinary record. Its *hint* is a separate entry in [`Space::Hints`], keyed by target and key.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use kv_core::hint::{self, Backlogs, Budget, Entry, Full};
 use kv_core::id::{Partition, StoreId};
 use kv_core::key::Key;
 use kv_core::mutant;
+use kv_core::sync::lock;
 use kv_core::version::{Clock, Object, Record};
 use kv_storage::{Engine, ScanPage, Space, StorageError};
 use kv_wire::message::ReplicaError;
@@ -55,11 +56,11 @@ impl HintGauge {
 
     /// The stores that have pending hints.
     pub fn targets(&self) -> Vec<StoreId> {
-        self.lock().targets().map(|(target, _)| target).collect()
+        lock(&self.backlogs).targets().map(|(target, _)| target).collect()
     }
 
     pub fn backlogs(&self) -> Backlogs {
-        self.lock().clone()
+        lock(&self.backlogs).clone()
     }
 
     pub fn budget(&self) -> Budget {
@@ -67,15 +68,11 @@ impl HintGauge {
     }
 
     fn check(&self, target: StoreId) -> Result<(), Full> {
-        self.lock().check(target, &self.budget)
+        lock(&self.backlogs).check(target, &self.budget)
     }
 
     fn change(&self, target: StoreId, before: Option<Entry>, after: Option<Entry>) {
-        self.lock().change(target, before, after);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Backlogs> {
-        self.backlogs.lock().expect("no panic while hints are counted")
+        lock(&self.backlogs).change(target, before, after);
     }
 }
 

@@ -8,10 +8,11 @@
 //! other primaries, which notify that primary later.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kv_core::id::{Partition, StoreId};
+use kv_core::sync::lock;
 use kv_storage::{Engine, Space, StorageError};
 
 use super::needs_sync::Change;
@@ -34,7 +35,7 @@ impl Missed {
         // Anti-entropy also finds the writes whose notes are unreadable.
         readable::for_each(engine, Space::Meta, PREFIX, |key, _| {
             if let Some((target, partition)) = parse(key) {
-                missed.lock().entry(target).or_default().insert(partition, 0);
+                lock(&missed.0).entry(target).or_default().insert(partition, 0);
             }
         })?;
         Ok(missed)
@@ -42,17 +43,17 @@ impl Missed {
 
     /// The stores to notify, each with its number of affected partitions.
     pub fn targets(&self) -> BTreeMap<StoreId, u32> {
-        self.lock().iter().map(|(target, partitions)| (*target, partitions.len() as u32)).collect()
+        lock(&self.0).iter().map(|(target, partitions)| (*target, partitions.len() as u32)).collect()
     }
 
     /// A target's affected partitions, each with the count to report back once the target has been notified.
     pub fn of(&self, target: StoreId) -> Vec<(Partition, u64)> {
-        self.lock().get(&target).into_iter().flatten().map(|(partition, count)| (*partition, *count)).collect()
+        lock(&self.0).get(&target).into_iter().flatten().map(|(partition, count)| (*partition, *count)).collect()
     }
 
     /// Counts a rejected copy. Returns the change to persist if the note is new.
     pub(super) fn note(&self, target: StoreId, partition: Partition) -> Option<Change> {
-        let mut notes = self.lock();
+        let mut notes = lock(&self.0);
         let partitions = notes.entry(target).or_default();
         let is_new = !partitions.contains_key(&partition);
         *partitions.entry(partition).or_default() += 1;
@@ -61,7 +62,7 @@ impl Missed {
 
     /// Removes a note, unless more copies were rejected since the target was notified. Returns the change to persist.
     pub(super) fn clear(&self, target: StoreId, partition: Partition, count: u64) -> Option<Change> {
-        let mut notes = self.lock();
+        let mut notes = lock(&self.0);
         let partitions = notes.get_mut(&target)?;
         if partitions.get(&partition) != Some(&count) {
             return None;
@@ -71,10 +72,6 @@ impl Missed {
             notes.remove(&target);
         }
         Some((Space::Meta, stored(target, partition), None))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<StoreId, BTreeMap<Partition, u64>>> {
-        self.0.lock().expect("no panic while notes are made")
     }
 }
 

@@ -1,13 +1,14 @@
 //! Reports rebalance progress and repair marks to the coordination service.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kv_coordination::SharedSession;
 use kv_coordination::registry::change::{report_arrived, report_drained, report_emptied, report_unsynced};
 use kv_core::id::{Partition, StoreId};
 use kv_core::ring::change::Marks;
+use kv_core::sync::lock;
 use tokio::time::sleep;
 
 use super::agenda::Aged;
@@ -58,12 +59,8 @@ impl ToRegistry {
         ToRegistry { session, store, waiting: Arc::default() }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, PendingReports> {
-        self.waiting.lock().expect("no panic while reports gather")
-    }
-
     fn add(&self, add: impl FnOnce(&mut PendingReports)) {
-        let mut waiting = self.waiting();
+        let mut waiting = lock(&self.waiting);
         add(&mut waiting);
         if !std::mem::replace(&mut waiting.is_writing, true) {
             let writer = self.clone();
@@ -72,7 +69,7 @@ impl ToRegistry {
     }
 
     fn take(&self) -> Option<ReportBatch> {
-        let mut waiting = self.waiting();
+        let mut waiting = lock(&self.waiting);
         let PendingReports { arrived, drained, unsynced, emptied, .. } = std::mem::take(&mut *waiting);
         let gathered = (arrived, drained, unsynced, emptied);
         waiting.is_writing = gathered != ReportBatch::default();
@@ -82,7 +79,7 @@ impl ToRegistry {
     /// Until the registry has this report, it takes the store for complete, and may let another copy be replaced.
     fn retry_unsynced(&self, partitions: Option<BTreeSet<Partition>>) {
         let has_node_stopped = Arc::strong_count(&self.waiting) == 1;
-        let mut waiting = self.waiting();
+        let mut waiting = lock(&self.waiting);
         if waiting.unsynced.is_none() && !has_node_stopped {
             waiting.unsynced = partitions.filter(|partitions| !partitions.is_empty());
         }
