@@ -153,9 +153,10 @@ impl Disk {
         (Disk { queue, backlog, thread: Arc::new(Mutex::new(thread)), writer: handle, policy: config.sync }, gate)
     }
 
-    /// Submits a batch. `replica` gets a [`Flushed`] once the batch is as durable as the sync policy requires.
-    pub fn submit(&self, replica: Recipient<Flushed>, ticket: Ticket, batch: Batch) {
-        self.queue.send(ToWriter::Write(self.job(Completion::Replica(replica, ticket), batch)));
+    /// Submits a batch. `actor` gets a [`Flushed`] with ticket 0 once the batch is as durable as the sync policy
+    /// requires.
+    pub fn submit(&self, actor: Recipient<Flushed>, batch: Batch) {
+        self.queue.send(ToWriter::Write(self.job(Completion::Replica(actor, 0), batch)));
     }
 
     pub(crate) fn submit_logged(

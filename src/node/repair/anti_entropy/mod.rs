@@ -43,7 +43,7 @@ use crate::repair::work::Works;
 use crate::runtime::env::{Env, Moment, Purpose, now};
 use crate::runtime::periodic;
 use crate::stats::{Gauge, Stats};
-use crate::store::disk::{Disk, Ticket};
+use crate::store::disk::Disk;
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the marks are reported again while the coordination service disagrees.
@@ -78,7 +78,6 @@ pub struct AntiEntropy {
     run: Option<Run>,
     runs: u64,
     push: Option<Push>,
-    ticket: Ticket,
     /// The marks last reported to the coordination service, and when.
     reported: (BTreeSet<Partition>, Duration),
     /// Whether a `LookAgain` is already queued.
@@ -100,7 +99,6 @@ impl AntiEntropy {
             run: None,
             runs: 0,
             push: None,
-            ticket: 0,
             reported: (BTreeSet::new(), Duration::ZERO),
             looks_soon: false,
             parts,
@@ -162,8 +160,7 @@ impl AntiEntropy {
         });
         let changes: Vec<_> = cleared.collect();
         if !changes.is_empty() {
-            self.ticket += 1;
-            self.parts.disk.submit(ctx.address().recipient(), self.ticket, Batch { changes });
+            self.parts.disk.submit(ctx.address().recipient(), Batch { changes });
         }
     }
 

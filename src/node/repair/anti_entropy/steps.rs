@@ -1,7 +1,6 @@
 //! Starts anti-entropy exchanges, runs their steps and handles the results.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use actix::prelude::*;
 use kv_core::anti_entropy::{Cause, Due, Exchange, Exchanged, PairId};
@@ -49,13 +48,10 @@ impl AntiEntropy {
         Some(Job { exchange: Box::new(Exchange::new(due.id.1, due.pair.place, bucket)), due, scope })
     }
 
-    fn patience(&self) -> Duration {
-        Duration::from_millis(self.parts.config.node.timing.request_timeout_ms)
-    }
-
     /// Runs an exchange's next step, or postpones the exchange if the objects it has read are too old to store.
     fn step(&mut self, id: ExchangeId, ctx: &mut Context<Self>) {
-        let (clock, patience) = (self.clock(), self.patience());
+        let clock = self.clock();
+        let patience = self.parts.config.node.timing.request_timeout();
         let version_age_max = self.parts.config.node.reap.grace().version_age_max();
         let stale = self.works.tasks.get(&id).filter(|task| task.is_stale(clock, version_age_max));
         if let Some(due) = stale.map(|task| task.job.due) {

@@ -129,7 +129,7 @@ impl Reaper {
         if !page.stale.is_empty() {
             let mut batch = Batch::default();
             page.stale.into_iter().for_each(|key| batch.remove(Space::Queues, key));
-            self.parts.disk.submit(ctx.address().recipient(), 0, batch);
+            self.parts.disk.submit(ctx.address().recipient(), batch);
         }
         match (page.due.is_empty(), running.at_end) {
             (false, _) => self.fill(partition, page.due, ctx),

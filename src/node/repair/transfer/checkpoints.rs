@@ -8,13 +8,12 @@ use kv_core::transfer::{Checkpoint, TransferId};
 use kv_storage::{Batch, Engine, Space, StorageError};
 
 use crate::actors::replica::messages::Flushed;
-use crate::store::disk::{Disk, Ticket};
+use crate::store::disk::Disk;
 use crate::store::readable;
 
 pub(super) struct Checkpoints {
     disk: Disk,
     kept: BTreeMap<TransferId, Checkpoint>,
-    ticket: Ticket,
 }
 
 impl Checkpoints {
@@ -26,7 +25,7 @@ impl Checkpoints {
                 kept.insert(id, Checkpoint::decode(value).unwrap_or_default());
             }
         })?;
-        Ok(Checkpoints { disk, kept, ticket: 0 })
+        Ok(Checkpoints { disk, kept })
     }
 
     /// The transfer's checkpoint, or the beginning if it has none.
@@ -40,7 +39,7 @@ impl Checkpoints {
         let mut batch = Batch::default();
         batch.put(Space::Meta, id.stored(), checkpoint.encode());
         self.kept.insert(id, checkpoint);
-        self.submit(batch, told);
+        self.disk.submit(told, batch);
     }
 
     /// Deletes the checkpoints of transfers that will not resume.
@@ -54,12 +53,7 @@ impl Checkpoints {
             goes_on
         });
         if !batch.changes.is_empty() {
-            self.submit(batch, told);
+            self.disk.submit(told, batch);
         }
-    }
-
-    fn submit(&mut self, batch: Batch, told: Recipient<Flushed>) {
-        self.ticket += 1;
-        self.disk.submit(told, self.ticket, batch);
     }
 }
