@@ -16,7 +16,6 @@ use kv_wire::peer::{PeerReply, PeerRequest, PeerResponse};
 use tokio::sync::oneshot;
 
 use crate::NodeHandle;
-use crate::actors::coordinator::RequestMetrics;
 use crate::actors::coordinator::messages::UsesBucket;
 use crate::actors::replica::messages::Unwritten;
 use crate::cluster::view::SharedHealth;
@@ -101,7 +100,7 @@ impl Services {
         stats.count(counter);
         took.into_iter().for_each(|took| stats.measure(latency, took));
         stats.traffic.record(kind, took, result);
-        RequestMetrics::count(stats, kind, result);
+        stats.ended(kind, result);
     }
 
     /// Whether this node coordinates an ordinary request for a key of the bucket.

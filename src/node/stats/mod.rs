@@ -128,7 +128,16 @@ impl Stats {
 
     /// Counts a finished request by its outcome.
     pub fn ended(&self, kind: Kind, result: &Result<Answer, Failure>) {
-        self.requests[place(kind, Outcome::of(result))].fetch_add(1, Ordering::Relaxed);
+        let outcome = Outcome::of(result);
+        self.requests[place(kind, outcome)].fetch_add(1, Ordering::Relaxed);
+        match outcome {
+            Outcome::Ok | Outcome::NotFound => {}
+            Outcome::QuorumNotMet | Outcome::OutcomeUnknown => self.count(Counter::QuorumFailures),
+            Outcome::Timeout => self.count(Counter::Timeouts),
+            Outcome::Overloaded => self.count(Counter::Overloaded),
+            Outcome::RingMayBeStale => self.count(Counter::RingMayBeStale),
+            Outcome::Refused => self.count(Counter::Refused),
+        }
     }
 
     /// Counts commands of one request to a leader, all of which have succeeded. `misses` of them found no value.

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use kv_core::id::{NodeId, StoreId};
-use kv_core::request::{Failure, Kind};
+use kv_core::request::Kind;
 
 use super::cluster::ClusterView;
 use super::request::{Header, Outcome};
 use crate::runtime::env::{Moment, now};
-use crate::stats::{Counter, Latency, Stats};
+use crate::stats::Latency;
 
 /// When every request is slow, a few lines say as much as all of them.
 const LINES_PER_S_MAX: u32 = 10;
@@ -22,19 +22,6 @@ pub struct RequestMetrics {
 impl RequestMetrics {
     pub fn new(slow: Duration) -> RequestMetrics {
         RequestMetrics { slow, limiter: LogLimiter::default() }
-    }
-
-    pub fn count(stats: &Stats, kind: Kind, result: &Outcome) {
-        stats.ended(kind, result);
-        if let Err(failure) = result {
-            stats.count(match failure {
-                Failure::QuorumNotMet { .. } | Failure::OutcomeUnknown(_) => Counter::QuorumFailures,
-                Failure::Timeout { .. } => Counter::Timeouts,
-                Failure::Overloaded { .. } | Failure::ShuttingDown => Counter::Overloaded,
-                Failure::RingMayBeStale { .. } => Counter::RingMayBeStale,
-                _ => Counter::Refused,
-            });
-        }
     }
 
     /// Records the latency of a replica's reply and returns it.
@@ -81,7 +68,7 @@ impl RequestMetrics {
                 if suppressed > 0 { format!("; {suppressed} earlier slow requests not logged") } else { String::new() };
             log::warn!("request {call}: {line}{failed}{others}");
         }
-        RequestMetrics::count(cluster.stats(), kind, result);
+        cluster.stats().ended(kind, result);
         took
     }
 }

@@ -61,7 +61,6 @@ use kv_core::{collection, mutant};
 use self::cluster::ClusterView;
 pub use self::cluster::CoordinatorParts;
 use self::messages::{Call, Flush, OrderedCall};
-pub(crate) use self::metrics::RequestMetrics;
 use self::operations::Operations;
 pub use self::ordering::holds::HOLD_TIMEOUT;
 use self::ordering::sequencer::Sequencer;

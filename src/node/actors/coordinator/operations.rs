@@ -445,7 +445,7 @@ impl Operations {
     pub fn reply(&mut self, reply_to: ReplyTo, kind: Kind, result: Outcome) {
         let (reply_to, result) = reply_to.resolve(result);
         if let ReplyTo::Caller { is_forwarded, .. } = reply_to {
-            RequestMetrics::count(self.cluster.stats(), kind, &result);
+            self.cluster.stats().ended(kind, &result);
             if !is_forwarded {
                 self.cluster.stats().traffic.record(kind, None, &result);
             }
