@@ -109,6 +109,13 @@ pub trait Watch: Send {
     fn changed(&mut self) -> Answer<'_, ()>;
 }
 
+/// A provider drops the sender when the session ends.
+impl Watch for watch::Receiver<()> {
+    fn changed(&mut self) -> Answer<'_, ()> {
+        Box::pin(async { watch::Receiver::changed(self).await.map_err(|_| Error::SessionExpired) })
+    }
+}
+
 /// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Read<T> {

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::api::{self, Error, Read, Service, Session, SessionState, Watch};
 use super::state::{Action, Answer, Command, Numbered, Sequences, State};
 use super::tree::{Change, Content, Listing, Outcome, Path, SessionId, Stat, Tree};
-use super::watch::{WatchId, Watched};
+use super::watch::Watched;
 use super::watchers::Watchers;
 
 /// There are no elections, so the term never changes.
@@ -155,27 +155,8 @@ impl Session for LocalSession {
             if !shared.state.is_open(self.id) {
                 return Err(Error::SessionExpired);
             }
-            let (id, receiver) = shared.watchers.add(self.id, path, watched);
-            Ok(Box::new(LocalWatch { service: self.service.clone(), id, receiver }) as Box<dyn Watch>)
+            Ok(Box::new(shared.watchers.add(self.id, path, watched)) as Box<dyn Watch>)
         })
-    }
-}
-
-struct LocalWatch {
-    service: Local,
-    id: WatchId,
-    receiver: watch::Receiver<()>,
-}
-
-impl Watch for LocalWatch {
-    fn changed(&mut self) -> api::Answer<'_, ()> {
-        Box::pin(async { self.receiver.changed().await.map_err(|_| Error::SessionExpired) })
-    }
-}
-
-impl Drop for LocalWatch {
-    fn drop(&mut self) {
-        lock(&self.service.0).watchers.remove(self.id);
     }
 }
 

@@ -10,14 +10,27 @@ use tokio::sync::watch;
 
 use super::api::SessionState;
 use super::state::{Applied, State};
-use super::tree::{Path, SessionId};
-use super::watch::{WatchId, Watched, Watches};
+use super::tree::{Event, EventKind, Path, SessionId};
+use super::watch::Watched;
 
 #[derive(Debug, Default)]
 pub struct Watchers {
-    watches: Watches,
-    senders: BTreeMap<WatchId, (SessionId, watch::Sender<()>)>,
+    watches: Vec<Subscription>,
     sessions: BTreeMap<SessionId, watch::Sender<SessionState>>,
+}
+
+#[derive(Debug)]
+struct Subscription {
+    session: SessionId,
+    path: Path,
+    watched: Watched,
+    sender: watch::Sender<()>,
+}
+
+impl Subscription {
+    fn is_triggered(&self, event: &Event) -> bool {
+        self.watched.is_triggered(&self.path, event.path.as_str(), event.kind != EventKind::Set)
+    }
 }
 
 impl Watchers {
@@ -36,46 +49,39 @@ impl Watchers {
         }
     }
 
-    /// Adds a watch for an open session.
-    pub fn add(&mut self, session: SessionId, path: Path, watched: Watched) -> (WatchId, watch::Receiver<()>) {
+    /// Adds a watch for an open session. Also drops the watches whose receivers are gone.
+    pub fn add(&mut self, session: SessionId, path: Path, watched: Watched) -> watch::Receiver<()> {
+        self.watches.retain(|watch| !watch.sender.is_closed());
         let (sender, receiver) = watch::channel(());
-        let id = self.watches.add(path, watched);
-        self.senders.insert(id, (session, sender));
-        (id, receiver)
-    }
-
-    /// Removes a watch, if it exists.
-    pub fn remove(&mut self, id: WatchId) {
-        self.watches.remove(id);
-        self.senders.remove(&id);
+        self.watches.push(Subscription { session, path, watched, sender });
+        receiver
     }
 
     /// The number of watches.
+    #[cfg(test)]
     pub fn watches(&self) -> usize {
-        self.senders.len()
+        self.watches.len()
     }
 
     /// Sends the notifications for an applied command.
     pub fn tell(&mut self, applied: &Applied) {
-        for id in self.watches.concerned(&applied.events) {
-            self.wake(id);
+        for watch in &self.watches {
+            if applied.events.iter().any(|event| watch.is_triggered(event)) {
+                watch.sender.send_replace(());
+            }
         }
         applied.ended.iter().for_each(|session| self.end(*session));
     }
 
     /// Handles a replaced state: triggers every watch, and ends the sessions that are no longer open.
     pub fn tell_all(&mut self, state: &State) {
-        self.watches.all().for_each(|id| self.wake(id));
-        let watching = self.senders.values().map(|(session, _)| session);
+        for watch in &self.watches {
+            watch.sender.send_replace(());
+        }
+        let watching = self.watches.iter().map(|watch| &watch.session);
         let over: Vec<SessionId> =
             self.sessions.keys().chain(watching).filter(|session| !state.is_open(**session)).copied().collect();
         over.into_iter().for_each(|session| self.end(session));
-    }
-
-    fn wake(&self, id: WatchId) {
-        if let Some((_, sender)) = self.senders.get(&id) {
-            sender.send_replace(());
-        }
     }
 
     fn end(&mut self, session: SessionId) {
@@ -83,8 +89,7 @@ impl Watchers {
             state.send_replace(SessionState::Expired);
         }
         // Dropping its sender ends a watch.
-        let ended = self.senders.extract_if(.., |_, (holder, _)| *holder == session);
-        ended.for_each(|(id, _)| self.watches.remove(id));
+        self.watches.retain(|watch| watch.session != session);
     }
 }
 
@@ -113,8 +118,8 @@ mod tests {
         let (mut state, mut watchers) = (State::default(), Watchers::default());
         let (session, other) = (open(&mut state, &mut watchers), open(&mut state, &mut watchers));
         let (mut ends, mut stays) = (watchers.attend(session), watchers.attend(other));
-        let (_, mut watch) = watchers.add(session, path("/a"), Watched::Node);
-        let (_, mut elsewhere) = watchers.add(other, path("/b"), Watched::Node);
+        let mut watch = watchers.add(session, path("/a"), Watched::Node);
+        let mut elsewhere = watchers.add(other, path("/b"), Watched::Node);
 
         let changes = vec![Change::Create { path: path("/a"), data: "".into(), mode: CreateMode::Persistent }];
         apply(&mut state, &mut watchers, Action::Write { session: other, sequence: 0, settled_below: 0, changes });
@@ -136,7 +141,7 @@ mod tests {
         let (ended, lives) = (open(&mut state, &mut watchers), open(&mut state, &mut watchers));
         let unattended = open(&mut state, &mut watchers);
         let (of_ended, of_lives) = (watchers.attend(ended), watchers.attend(lives));
-        let watches = [ended, lives, unattended].map(|session| watchers.add(session, path("/a"), Watched::Node).1);
+        let watches = [ended, lives, unattended].map(|session| watchers.add(session, path("/a"), Watched::Node));
 
         for session in [ended, unattended] {
             state.apply(1, Command { now_ms: 0, action: Action::Close { session } });

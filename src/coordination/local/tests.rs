@@ -73,8 +73,8 @@ async fn timeouts_keep_to_the_limits() {
 async fn watches_leave_nothing_behind() {
     let service = Local::new();
     let session = service.open(Duration::from_secs(10)).await.unwrap();
-    let kept = session.watch(&path("/a"), Watched::Node).await.unwrap();
     drop(session.watch(&path("/b"), Watched::Node).await.unwrap());
+    let kept = session.watch(&path("/a"), Watched::Node).await.unwrap();
     let left = || lock(&service.0).watchers.watches();
     assert_eq!(left(), 1);
     session.close().await.unwrap();

@@ -12,7 +12,7 @@ use super::link::message::LeaderRequest;
 use crate::api::{self, Error, Read, Session, SessionState, Watch};
 use crate::state::{Action, Answer, Numbered, Sequences};
 use crate::tree::{Change, Content, Listing, Outcome, Path, Refusal, SessionId, Stat, Tree};
-use crate::watch::{WatchId, Watched};
+use crate::watch::Watched;
 
 pub(super) async fn open(asker: Arc<LeaderClient>, timeout: Duration) -> Result<Box<dyn Session>, Error> {
     let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
@@ -165,27 +165,8 @@ impl Session for NookeeperSession {
         let path = path.clone();
         Box::pin(async move {
             let added = self.asker.replica.add_watch(self.id, path, watched);
-            let (id, changes) = added.ok_or(Error::SessionExpired)?;
-            Ok(Box::new(NookeeperWatch { asker: self.asker.clone(), id, changes }) as Box<dyn Watch>)
+            Ok(Box::new(added.ok_or(Error::SessionExpired)?) as Box<dyn Watch>)
         })
-    }
-}
-
-struct NookeeperWatch {
-    asker: Arc<LeaderClient>,
-    id: WatchId,
-    changes: watch::Receiver<()>,
-}
-
-impl Watch for NookeeperWatch {
-    fn changed(&mut self) -> api::Answer<'_, ()> {
-        Box::pin(async { self.changes.changed().await.map_err(|_| Error::SessionExpired) })
-    }
-}
-
-impl Drop for NookeeperWatch {
-    fn drop(&mut self) {
-        self.asker.replica.remove_watch(self.id);
     }
 }
 

@@ -8,7 +8,6 @@ use tokio::sync::{oneshot, watch};
 
 use super::link::Link;
 use super::renewal::{Liveness, Moment, Touch};
-use super::watch::ZooKeeperWatch;
 use super::{convert, request, zk};
 use crate::api::{Answer, Error, Read, Session, SessionState, Watch};
 use crate::clock;
@@ -149,7 +148,7 @@ impl Session for ZooKeeperSession {
     fn watch(&self, path: &Path, watched: Watched) -> Answer<'_, Box<dyn Watch>> {
         let path = path.clone();
         Box::pin(async move {
-            let watch = ZooKeeperWatch::begin(&self.link, path, watched).await?;
+            let watch = super::watch::begin(&self.link, path, watched).await?;
             Ok(Box::new(watch) as Box<dyn Watch>)
         })
     }

@@ -10,7 +10,7 @@ use crate::api::SessionState;
 use crate::nookeeper::types::{Endpoint, RaftId, Types};
 use crate::state::{Action, Answer, Applied, Command, Reply, State};
 use crate::tree::{Path, SessionId};
-use crate::watch::{WatchId, Watched};
+use crate::watch::Watched;
 use crate::watchers::Watchers;
 
 /// One replica's applied state. Any thread may read it; only Nookeeper's thread updates it.
@@ -98,21 +98,10 @@ impl Replica {
         lock(&self.shared).watchers.set_connected(session, connected);
     }
 
-    /// Adds a watch, or returns `None` if the session is not open here. The receiver fails when the session ends. The
-    /// caller must remove the watch.
-    pub fn add_watch(
-        &self,
-        session: SessionId,
-        path: Path,
-        watched: Watched,
-    ) -> Option<(WatchId, watch::Receiver<()>)> {
+    /// Adds a watch, or returns `None` if the session is not open here. The receiver fails when the session ends.
+    pub fn add_watch(&self, session: SessionId, path: Path, watched: Watched) -> Option<watch::Receiver<()>> {
         let mut shared = lock(&self.shared);
         shared.point.state.is_open(session).then(|| shared.watchers.add(session, path, watched))
-    }
-
-    /// Removes a watch, if it exists.
-    pub fn remove_watch(&self, id: WatchId) {
-        lock(&self.shared).watchers.remove(id);
     }
 
     /// Applies entries, notifies watches, and returns one reply per entry.

@@ -51,7 +51,7 @@ async fn applied_entries_notify_watches() {
 
     commit(&mut log, &mut machine, vec![entry(1, 0)]).await;
     let state = replica.session_state(SESSION);
-    let (_, watch) = replica.add_watch(SESSION, "/n1".parse().unwrap(), Watched::Node).unwrap();
+    let watch = replica.add_watch(SESSION, "/n1".parse().unwrap(), Watched::Node).unwrap();
     let waiting = tokio::spawn({
         let replica = replica.clone();
         async move {
@@ -84,7 +84,7 @@ async fn installed_snapshot_replaces_state_and_triggers_watches() {
     let replica = follower.replica();
     let lives = replica.read(|state| state.sessions().last().unwrap());
     let states = [SESSION, lives].map(|session| replica.session_state(session));
-    let (_, watch) = replica.add_watch(lives, "/n1".parse().unwrap(), Watched::Node).unwrap();
+    let watch = replica.add_watch(lives, "/n1".parse().unwrap(), Watched::Node).unwrap();
     follower.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
     assert_eq!(states.map(|state| *state.borrow()), [SessionState::Expired, SessionState::Connected]);
     assert!(watch.has_changed().unwrap());
