@@ -8,7 +8,7 @@
 //! - [`watch`] and [`watchers`]: matching changes to watches, and notifying clients;
 //! - [`api`] and [`status`]: the interfaces for clients and for operators;
 //! - [`clock`]: the clock for sessions and leases;
-//! - [`local`], [`zookeeper`] and [`nookeeper`]: the providers (in-process, external ZooKeeper, and embedded Raft);
+//! - [`zookeeper`] and [`nookeeper`]: the providers (external ZooKeeper and embedded Raft), and [`local`] for tests;
 //! - `conformance`: the test suite that every provider must pass;
 //! - [`registry`]: KV's records in the tree.
 //!

@@ -1,4 +1,4 @@
-//! An in-memory, single-process coordination service for `--dev` and tests.
+//! An in-memory, single-process coordination service for tests.
 //!
 //! It has no clock: sessions expire only when the owner calls [`Local::tick`]. A call completes on its first poll,
 //! except for waiting on a [`Watch`].

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::tree::{Change, Event, Limits, Outcome, Refusal, SessionId};
+use crate::tree::{Change, Event, Outcome, Refusal, SessionId};
 
 /// A log entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -34,8 +34,6 @@ pub enum Action {
     },
     /// Ends the sessions that have timed out.
     Expire,
-    /// Replaces the limits. Existing znodes and sessions are unaffected.
-    SetLimits(Limits),
 }
 
 pub type Reply = Result<Answer, Refusal>;

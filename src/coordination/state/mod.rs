@@ -64,10 +64,6 @@ impl State {
                 ended = self.sessions.expire();
                 Ok(Answer::Done)
             }
-            Action::SetLimits(limits) => {
-                self.limits = limits;
-                Ok(Answer::Done)
-            }
         };
         for session in &ended {
             events.extend(self.tree.remove_owned(*session));

@@ -12,6 +12,7 @@ use crate::nookeeper::types::{Endpoint, RaftId, Types};
 use crate::state::{Action, Reply};
 
 #[derive(Serialize, Deserialize)]
+#[allow(clippy::large_enum_variant, reason = "a call is encoded or handled at once, and never stored")]
 pub(in crate::nookeeper) enum Call {
     Raft(RaftCall),
     /// A client request forwarded to the leader. If it is lost, the outcome is unknown; a resent write is applied once.

@@ -104,7 +104,6 @@ impl Model {
                 self.hear(session)?.replies.insert(sequence, reply.clone());
                 reply
             }
-            Action::SetLimits(_) => panic!("the model has no limits"),
         }
     }
 

@@ -131,9 +131,8 @@ fn writes_are_not_far_ahead_of_the_oldest_without_a_reply() {
 
 #[test]
 fn limits_are_part_of_the_state() {
-    let mut state = State::default();
     let limits = Limits { sessions_max: 1, session_timeout_max_ms: 700, ..Limits::default() };
-    apply(&mut state, 1, 0, Action::SetLimits(limits.clone())).unwrap();
+    let mut state = State { limits: limits.clone(), ..State::default() };
     let opened = apply(&mut state, 1, 0, Action::Open { timeout_ms: TIMEOUT_MS });
     assert_eq!(opened, Ok(Answer::Opened { session: SessionId(1), timeout_ms: 700 }));
     let full = Err(Refusal::TooMuch { limit: Limit::Sessions, max: 1 });
