@@ -1,6 +1,5 @@
 //! Snapshots of the state machine, for a replica that lacks the Raft log entries that produced it.
 
-use bytes::Bytes;
 use kv_core::msgpack;
 
 use super::State;
@@ -19,20 +18,17 @@ pub enum SnapshotError {
         found: Option<u8>,
     },
     #[error("a damaged snapshot: {0}")]
-    Damaged(#[from] rmp_serde::decode::Error),
+    Damaged(#[from] msgpack::DecodeError),
     #[error("a damaged snapshot: {0} bytes follow its end")]
     Trailing(usize),
 }
 
 impl State {
     /// Encodes the state. Equal states produce equal bytes.
-    ///
-    /// # Errors
-    /// None in practice: every part of the state can be encoded.
-    pub fn snapshot(&self) -> Result<Bytes, rmp_serde::encode::Error> {
+    pub fn snapshot(&self) -> Vec<u8> {
         let mut bytes = vec![FORMAT];
-        rmp_serde::encode::write(&mut bytes, self)?;
-        Ok(bytes.into())
+        msgpack::append(self, &mut bytes);
+        bytes
     }
 
     /// Decodes a snapshot.
@@ -43,8 +39,7 @@ impl State {
         let (Some(&FORMAT), Some(mut rest)) = (snapshot.first(), snapshot.get(1..)) else {
             return Err(SnapshotError::Format { found: snapshot.first().copied() });
         };
-        let state =
-            msgpack::decode_prefix(&mut rest).map_err(|error| rmp_serde::decode::Error::Syntax(error.to_string()))?;
+        let state = msgpack::decode_prefix(&mut rest)?;
         if rest.is_empty() { Ok(state) } else { Err(SnapshotError::Trailing(rest.len())) }
     }
 }

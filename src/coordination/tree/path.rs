@@ -203,9 +203,9 @@ mod tests {
 
     #[test]
     fn decoding_checks_as_well() {
-        let bytes = rmp_serde::to_vec("/a/../b").unwrap();
+        let bytes = kv_core::msgpack::encode("/a/../b");
         assert!(kv_core::msgpack::decode::<Path>(&bytes).is_err());
-        let bytes = rmp_serde::to_vec(&path("/a/b")).unwrap();
+        let bytes = kv_core::msgpack::encode(&path("/a/b"));
         assert_eq!(kv_core::msgpack::decode::<Path>(&bytes).unwrap(), path("/a/b"));
     }
 }

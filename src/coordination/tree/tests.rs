@@ -129,7 +129,7 @@ fn limits_bind_growth_alone() {
 fn decodes_only_what_a_tree_can_be() {
     let decode = |revision: u64, nodes: &[(&str, Node)]| {
         let nodes: BTreeMap<Path, Node> = nodes.iter().map(|(at, node)| (path(at), node.clone())).collect();
-        let bytes = rmp_serde::to_vec(&(Revision(revision), nodes)).unwrap();
+        let bytes = kv_core::msgpack::encode(&(Revision(revision), nodes));
         msgpack::decode::<Tree>(&bytes).map_err(|error| error.to_string())
     };
     let plain = Node::new(Bytes::new(), None, Revision(0));

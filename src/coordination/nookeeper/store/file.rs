@@ -57,9 +57,6 @@ pub enum FileError {
     /// A value is corrupt or invalid for this format.
     #[error("{what} is damaged: {detail}")]
     Damaged { what: String, detail: String },
-    /// A value cannot be serialized.
-    #[error("{what} cannot be written: {detail}")]
-    Unwritable { what: String, detail: String },
     #[error(transparent)]
     Database(redb::Error),
 }
@@ -175,13 +172,13 @@ impl Changes<'_> {
     }
 
     pub fn put<T: Serialize>(&mut self, slot: Slot<T>, value: &T) -> Result<(), FileError> {
-        self.slots.insert(slot.0, record::seal(slot.0, value)?.as_slice())?;
+        self.slots.insert(slot.0, record::seal(slot.0, value).as_slice())?;
         Ok(())
     }
 
     pub fn append(&mut self, entry: &Entry<Types>) -> Result<(), FileError> {
         let index = entry.log_id.index;
-        self.log.insert(index, record::seal(&entry_name(index), entry)?.as_slice())?;
+        self.log.insert(index, record::seal(&entry_name(index), entry).as_slice())?;
         Ok(())
     }
 

@@ -49,29 +49,23 @@ pub(super) fn stored_point(file: &File) -> Result<AppliedState, FileError> {
 }
 
 /// Serializes a state as a snapshot with its metadata.
-pub(super) fn snapshot_of(point: AppliedState) -> Result<(Meta, Vec<u8>), FileError> {
-    let bytes = point
-        .state
-        .snapshot()
-        .map_err(|error| FileError::Unwritable { what: "the snapshot".to_owned(), detail: error.to_string() })?;
+pub(super) fn snapshot_of(point: AppliedState) -> (Meta, Vec<u8>) {
     // Replicas at the same log ID produce the same bytes, so the log ID identifies the snapshot.
     let snapshot_id = point.applied.map_or_else(|| "empty".to_owned(), |applied| applied.to_string());
-    Ok((Meta { last_log_id: point.applied, last_membership: point.membership, snapshot_id }, bytes.into()))
+    (Meta { last_log_id: point.applied, last_membership: point.membership, snapshot_id }, point.state.snapshot())
 }
 
 impl RaftSnapshotBuilder<Types> for Machine {
     /// Holds the replica's lock while it clones the state, but not while it serializes it.
     async fn build_snapshot(&mut self) -> Outcome<Snapshot<Types>> {
-        let build = || {
-            let (meta, bytes) = snapshot_of(self.replica.point())?;
-            self.file.change(Durability::Immediate, |changes| {
-                // A newer snapshot from the leader may have been installed meanwhile.
-                let is_newer = changes.get(SNAPSHOT_META)?.is_none_or(|stored| stored.last_log_id <= meta.last_log_id);
-                if is_newer { changes.put_snapshot(&meta, &bytes) } else { Ok(()) }
-            })?;
-            Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) })
-        };
-        build().map_err(on(ErrorSubject::Snapshot(None), ErrorVerb::Write))
+        let (meta, bytes) = snapshot_of(self.replica.point());
+        let put = self.file.change(Durability::Immediate, |changes| {
+            // A newer snapshot from the leader may have been installed meanwhile.
+            let is_newer = changes.get(SNAPSHOT_META)?.is_none_or(|stored| stored.last_log_id <= meta.last_log_id);
+            if is_newer { changes.put_snapshot(&meta, &bytes) } else { Ok(()) }
+        });
+        put.map_err(on(ErrorSubject::Snapshot(None), ErrorVerb::Write))?;
+        Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) })
     }
 }
 

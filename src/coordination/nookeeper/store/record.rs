@@ -13,19 +13,13 @@ use super::file::FileError;
 const CHECKSUM_BYTES: usize = size_of::<u64>();
 
 /// Encodes a value for storage under `name`.
-pub fn seal<T: Serialize>(name: &str, value: &T) -> Result<Vec<u8>, FileError> {
-    let mut record = vec![0; CHECKSUM_BYTES];
-    rmp_serde::encode::write(&mut record, value)
-        .map_err(|error| FileError::Unwritable { what: name.to_owned(), detail: error.to_string() })?;
-    Ok(sealed(name, record))
+pub fn seal<T: Serialize>(name: &str, value: &T) -> Vec<u8> {
+    seal_bytes(name, &msgpack::encode(value))
 }
 
 /// Adds the checksum to bytes that are stored under `name`.
 pub fn seal_bytes(name: &str, bytes: &[u8]) -> Vec<u8> {
-    let mut record = Vec::with_capacity(CHECKSUM_BYTES + bytes.len());
-    record.resize(CHECKSUM_BYTES, 0);
-    record.extend_from_slice(bytes);
-    sealed(name, record)
+    [&checksum(name, bytes).to_be_bytes()[..], bytes].concat()
 }
 
 /// Verifies and decodes the output of [`seal`].
@@ -43,13 +37,6 @@ pub fn unseal_bytes<'a>(name: &str, record: &'a [u8]) -> Result<&'a [u8], FileEr
     }
 }
 
-/// Fills in the checksum in front of the value.
-fn sealed(name: &str, mut record: Vec<u8>) -> Vec<u8> {
-    let (first, value) = record.split_at_mut(CHECKSUM_BYTES);
-    first.copy_from_slice(&checksum(name, value).to_be_bytes());
-    record
-}
-
 fn checksum(name: &str, value: &[u8]) -> u64 {
     xxh3_64_with_seed(value, xxh3_64(name.as_bytes()))
 }
@@ -64,14 +51,14 @@ mod tests {
 
     #[test]
     fn gives_back_what_was_sealed_under_the_name() {
-        let record = seal("entry 7", &("value", 1)).unwrap();
+        let record = seal("entry 7", &("value", 1));
         assert_eq!(unseal::<(String, u8)>("entry 7", &record).unwrap(), ("value".to_owned(), 1));
         assert_eq!(unseal_bytes("b", &seal_bytes("b", b"bytes")).unwrap(), b"bytes");
     }
 
     #[test]
     fn no_other_bytes_pass_for_a_value() {
-        let record = seal("entry 7", &("value", 1)).unwrap();
+        let record = seal("entry 7", &("value", 1));
         assert!(unseal::<(String, u8)>("entry 8", &record).is_err());
         for at in 0..record.len() {
             assert!(unseal::<(String, u8)>("entry 7", &record[..at]).is_err());

@@ -81,7 +81,7 @@ pub fn recover(database: Database, own: RaftId, endpoint: Endpoint) -> Result<Re
     let membership = Membership::new(vec![BTreeSet::from([own])], BTreeMap::from([(own, endpoint)]));
     point.applied = Some(recovered);
     point.membership = StoredMembership::new(Some(recovered), membership);
-    let (meta, snapshot) = snapshot_of(point)?;
+    let (meta, snapshot) = snapshot_of(point);
     file.change(Durability::Immediate, |changes| {
         changes.remove_all_but_vote()?;
         changes.put(VOTE, &Vote::new(term, own))?;

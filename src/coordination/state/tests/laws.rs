@@ -42,14 +42,14 @@ proptest! {
     #[test]
     fn replicas_hold_the_same_bytes(log in log(), cut: prop::sample::Index) {
         let cut = cut.index(log.len() + 1);
-        let mut late = State::restore(&run(&log[..cut]).snapshot().unwrap()).unwrap();
+        let mut late = State::restore(&run(&log[..cut]).snapshot()).unwrap();
         let mut early = run(&log[..cut]);
         prop_assert_eq!(&late, &early);
         for (term, command) in &log[cut..] {
             prop_assert_eq!(late.apply(*term, command.clone()), early.apply(*term, command.clone()));
         }
         prop_assert_eq!(&late, &early);
-        prop_assert_eq!(late.snapshot().unwrap(), run(&log).snapshot().unwrap());
+        prop_assert_eq!(late.snapshot(), run(&log).snapshot());
     }
 
     /// Duplicating every write changes neither the state nor the replies.

@@ -76,7 +76,7 @@ fn sessions_end_with_their_nodes_and_all_else_stays() {
     assert!(!state.is_open(session) && state.tree().stat(&path("/e")).is_none());
     assert_eq!(state.tree().get(&path("/a")).unwrap().data, "x");
     assert_eq!(state.tree().children(&Path::root()).unwrap().names, ["a", "s-0000000000"]);
-    assert_eq!(State::restore(&state.snapshot().unwrap()).unwrap(), state);
+    assert_eq!(State::restore(&state.snapshot()).unwrap(), state);
 }
 
 #[test]

@@ -138,7 +138,7 @@ fn limits_are_part_of_the_state() {
     let full = Err(Refusal::TooMuch { limit: Limit::Sessions, max: 1 });
     assert_eq!(apply(&mut state, 1, 0, Action::Open { timeout_ms: TIMEOUT_MS }), full);
     apply(&mut state, 1, 0, Action::Close { session: SessionId(1) }).unwrap();
-    let restored = State::restore(&state.snapshot().unwrap()).unwrap();
+    let restored = State::restore(&state.snapshot()).unwrap();
     assert_eq!(restored.limits(), &limits);
     let reopened = apply(&mut state, 1, 0, Action::Open { timeout_ms: TIMEOUT_MS });
     assert_eq!(reopened, Ok(Answer::Opened { session: SessionId(2), timeout_ms: 700 }), "no id comes twice");
@@ -149,7 +149,7 @@ fn damaged_snapshots_are_refused() {
     let mut state = State::default();
     let session = open(&mut state, 1, 0);
     apply(&mut state, 1, 1, write(session, 0, 0)).unwrap();
-    let bytes = state.snapshot().unwrap().to_vec();
+    let bytes = state.snapshot();
     assert_eq!(State::restore(&bytes).unwrap(), state);
     for end in 1..bytes.len() {
         assert!(matches!(State::restore(&bytes[..end]), Err(SnapshotError::Damaged(_))), "cut at {end}");
