@@ -1,7 +1,6 @@
 //! Starting, stopping and using this process's Nookeeper replica.
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -99,19 +98,8 @@ pub(super) struct Inner {
 
 impl Nookeeper {
     /// Starts a replica on the current runtime, which must have timers and I/O enabled.
-    #[allow(clippy::result_large_err, reason = "a node starts once")]
+    #[boxed]
     pub async fn start(parts: Parts) -> Result<Nookeeper, StartError> {
-        Nookeeper::start_boxed(parts).await
-    }
-
-    /// A future is compiled in the crate that polls it. The box keeps Raft in this one, at its lower opt-level.
-    #[inline(never)]
-    fn start_boxed(parts: Parts) -> Pin<Box<dyn Future<Output = Result<Nookeeper, StartError>> + Send>> {
-        Box::pin(Nookeeper::start_raft(parts))
-    }
-
-    #[allow(clippy::result_large_err, reason = "a node starts once")]
-    async fn start_raft(parts: Parts) -> Result<Nookeeper, StartError> {
         let Parts { own, endpoint, listed, keeper, database, timing, seed, judge, transport, cluster } = parts;
         let (log, machine) = store::open(database)?;
         let history = History::of(&log);
