@@ -10,7 +10,7 @@ use kv_core::recovery::Losses;
 use kv_wire::boxed;
 use serde_json::Value;
 
-use super::access::{self, Attempts, WriteOutcome};
+use super::access::{self, ATTEMPTS_MAX, WriteOutcome};
 use super::error::Error;
 use super::losses::LossRecord;
 use super::paths;
@@ -59,9 +59,7 @@ pub async fn accept_losses(session: &dyn Session, losses: &Losses, now_ms: u64) 
     // The record comes first, so that no backup is pruned after an interruption.
     let record = LossRecord { description: format!("An operator accepted the loss of {losses}"), since_ms: now_ms };
     record.publish(session, &format!("accepted-{now_ms}")).await?;
-    let mut attempts = Attempts::at(paths::RING);
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let (mut view, versions) = read_with_versions(session).await?;
         view.ring.epoch.counter += 1;
         view.ring.accept_shards(losses);
@@ -76,4 +74,5 @@ pub async fn accept_losses(session: &dyn Session, losses: &Losses, now_ms: u64) 
             return Ok(());
         }
     }
+    Err(Error::Contended { path: paths::RING })
 }

@@ -9,7 +9,7 @@ use crate::api::{self, Session};
 use crate::tree::{Change, CreateMode, Path, Refusal, Stat};
 
 /// The retry limit for a contended update. Each conflict means that another writer made progress.
-const ATTEMPTS_MAX: usize = 256;
+pub(super) const ATTEMPTS_MAX: usize = 256;
 
 /// A decoded record with its znode's metadata.
 #[derive(Clone)]
@@ -82,27 +82,6 @@ pub(super) async fn write(session: &dyn Session, changes: Vec<Change>) -> Result
             Ok(WriteOutcome::ReadAgain)
         }
         Err(error) => Err(error.into()),
-    }
-}
-
-/// Counts the attempts to update `path`.
-pub(super) struct Attempts<'a> {
-    path: &'a str,
-    left: usize,
-}
-
-impl Attempts<'_> {
-    pub fn at(path: &str) -> Attempts<'_> {
-        Attempts { path, left: ATTEMPTS_MAX }
-    }
-
-    /// Uses up one attempt, or fails with [`Error::Contended`].
-    pub fn another(&mut self) -> Result<(), Error> {
-        match self.left.checked_sub(1) {
-            Some(left) => self.left = left,
-            None => return Err(Error::Contended { path: super::paths::path(self.path)? }),
-        }
-        Ok(())
     }
 }
 

@@ -3,7 +3,7 @@
 use kv_core::id::StoreId;
 use kv_wire::boxed;
 
-use super::access::{self, Attempts, WriteOutcome};
+use super::access::{self, ATTEMPTS_MAX, WriteOutcome};
 use super::error::Error;
 use super::paths;
 use super::records::Alarm;
@@ -14,9 +14,7 @@ use crate::tree::{CreateMode, Refusal};
 #[boxed]
 pub async fn raise(session: &dyn Session, store: StoreId, alarm: Alarm) -> Result<(), Error> {
     let path = paths::alarm(store)?;
-    let mut attempts = Attempts::at(paths::ALARMS);
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let change = match access::read::<Alarm>(session, &path).await? {
             Some(raised) if (Alarm { since_ms: alarm.since_ms, ..raised.value.clone() }) == alarm => return Ok(()),
             Some(raised) => access::set(path.clone(), &alarm, &raised.stat)?,
@@ -27,6 +25,7 @@ pub async fn raise(session: &dyn Session, store: StoreId, alarm: Alarm) -> Resul
             return Ok(());
         }
     }
+    Err(Error::Contended { path: paths::ALARMS })
 }
 
 /// Clears a store's alarm, if there is one.

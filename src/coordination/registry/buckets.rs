@@ -13,7 +13,7 @@ use kv_core::limits::Limits;
 use kv_core::shard::ShardSpec;
 use kv_wire::boxed;
 
-use super::access::{self, Attempts, WriteOutcome};
+use super::access::{self, ATTEMPTS_MAX, WriteOutcome};
 use super::error::Error;
 use super::paths;
 use super::records::{BucketRecord, ClusterRecord, Rest, RingRecord};
@@ -127,9 +127,7 @@ pub async fn update_bucket(
 ) -> Result<BucketSettings, Error> {
     let (cluster_path, ring_path, path) =
         (paths::path(paths::CLUSTER)?, paths::path(paths::RING)?, paths::bucket(name)?);
-    let mut attempts = Attempts::at(paths::RING);
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         // Read the ring first: a later bucket update then fails the ring's version check.
         let ring = access::read::<RingRecord>(session, &ring_path).await?.ok_or(Error::NotFounded)?;
         let cluster = access::read::<ClusterRecord>(session, &cluster_path).await?.ok_or(Error::NotFounded)?.value;
@@ -213,4 +211,5 @@ pub async fn update_bucket(
             return Ok(settings);
         }
     }
+    Err(Error::Contended { path: paths::RING })
 }

@@ -12,7 +12,7 @@ use kv_core::shard::Resharding;
 use kv_wire::boxed;
 use serde_json::json;
 
-use super::access::{self, Attempts, Record, WriteOutcome};
+use super::access::{self, ATTEMPTS_MAX, Record, WriteOutcome};
 use super::buckets::closing;
 use super::error::Error;
 use super::paths;
@@ -67,9 +67,7 @@ impl View {
 #[boxed]
 pub async fn begin_drop(session: &dyn Session, name: &str) -> Result<(), Error> {
     let path = paths::bucket(name)?;
-    let mut attempts = Attempts::at(paths::RING);
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let (view, versions) = read_with_versions(session).await?;
         view.check_drop(name)?;
         let Some(mut record) = access::read::<BucketRecord>(session, &path).await? else { return Ok(()) };
@@ -97,6 +95,7 @@ pub async fn begin_drop(session: &dyn Session, name: &str) -> Result<(), Error> 
             return Ok(());
         }
     }
+    Err(Error::Contended { path: paths::RING })
 }
 
 /// Whether the groups that began to close in this epoch do so for a drop.

@@ -36,7 +36,7 @@ pub enum Error {
     #[error(transparent)]
     Change(#[from] ChangeFailure),
     #[error("too many concurrent updates to {path}; try again")]
-    Contended { path: Path },
+    Contended { path: &'static str },
 }
 
 impl Error {

@@ -12,7 +12,7 @@ use kv_core::key::DEFAULT_BUCKET;
 use kv_core::ring::{Ring, Slice};
 use kv_wire::boxed;
 
-use super::access::{self, Attempts, WriteOutcome};
+use super::access::{self, ATTEMPTS_MAX, WriteOutcome};
 use super::error::Error;
 use super::losses::LossRecord;
 use super::paths;
@@ -101,9 +101,7 @@ pub async fn refound(
 
 async fn create(session: &dyn Session, founding: &Founding, records: Vec<Change>) -> Result<ClusterRecord, Error> {
     let cluster = paths::path(paths::CLUSTER)?;
-    let mut attempts = Attempts::at(paths::CLUSTER);
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         if let Some(kept) = access::read::<ClusterRecord>(session, &cluster).await? {
             return match kept.value {
                 ours if ours.id == founding.id => Ok(ours),
@@ -123,6 +121,7 @@ async fn create(session: &dyn Session, founding: &Founding, records: Vec<Change>
             log::info!("bootstrapped cluster '{}' with ID {:?}", founding.name, founding.id);
         }
     }
+    Err(Error::Contended { path: paths::CLUSTER })
 }
 
 /// Raises the generation of the cluster and the ring after a forced recovery, so that no earlier epoch compares as
@@ -133,9 +132,7 @@ async fn create(session: &dyn Session, founding: &Founding, records: Vec<Change>
 #[boxed]
 pub async fn recovered(session: &dyn Session, generation: u32) -> Result<(), Error> {
     let (cluster_path, ring_path) = (paths::path(paths::CLUSTER)?, paths::path(paths::RING)?);
-    let mut attempts = Attempts::at(paths::CLUSTER);
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let cluster = access::read::<ClusterRecord>(session, &cluster_path).await?.ok_or(Error::NotFounded)?;
         let ring = access::read::<RingRecord>(session, &ring_path).await?.ok_or(Error::NotFounded)?;
         if cluster.value.generation >= generation {
@@ -150,6 +147,7 @@ pub async fn recovered(session: &dyn Session, generation: u32) -> Result<(), Err
             return Ok(());
         }
     }
+    Err(Error::Contended { path: paths::CLUSTER })
 }
 
 /// The operations that create a new cluster's records.

@@ -7,7 +7,7 @@ use kv_core::ring::Member;
 use kv_core::shard::{Placement, ShardMap, ShardSpec};
 use kv_wire::boxed;
 
-use super::access::{self, Attempts, WriteOutcome};
+use super::access::{self, ATTEMPTS_MAX, WriteOutcome};
 use super::error::Error;
 use super::paths;
 use super::records::{BucketRecord, RingRecord};
@@ -103,9 +103,7 @@ pub async fn replace_groups(
     next: &[ShardSpec],
 ) -> Result<(), Error> {
     let (ring_path, path) = (paths::path(paths::RING)?, paths::bucket(bucket)?);
-    let mut attempts = Attempts::at(paths::RING);
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let mut ring = access::read::<RingRecord>(session, &ring_path).await?.ok_or(Error::NotFounded)?;
         if ring.value.groups().get(bucket).is_none_or(|specs| specs != expected) {
             return Ok(());
@@ -148,4 +146,5 @@ pub async fn replace_groups(
             return Ok(());
         }
     }
+    Err(Error::Contended { path: paths::RING })
 }

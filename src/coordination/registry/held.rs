@@ -13,7 +13,7 @@ use kv_core::shard::{HeldShards, ShardSpec};
 use kv_wire::boxed;
 use serde::{Deserialize, Serialize};
 
-use super::access::{self, Attempts, WriteOutcome};
+use super::access::{self, ATTEMPTS_MAX, WriteOutcome};
 use super::error::Error;
 use super::groups::CLOSED_GROUPS_MAX;
 use super::losses::LossRecord;
@@ -172,9 +172,7 @@ pub async fn hold_forgotten_shards(
     if view.ring.missing_holds(known, store).is_empty() {
         return Ok(false);
     }
-    let mut attempts = Attempts::at(paths::RING);
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         // An outdated ring would seem to have forgotten the latest shards.
         session.sync().await?;
         let (View { mut ring, .. }, versions) = read_with_versions(session).await?;
@@ -200,6 +198,7 @@ pub async fn hold_forgotten_shards(
             return Ok(true);
         }
     }
+    Err(Error::Contended { path: paths::RING })
 }
 
 /// Records each bucket whose groups `known` has outlived, although the ring has them again. They were closed, so there
@@ -243,10 +242,8 @@ pub async fn end_hold(
     decision: HoldDecision,
     now_ms: u64,
 ) -> Result<Epoch, Error> {
-    let mut attempts = Attempts::at(paths::RING);
     let mut has_tried = false;
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         session.sync().await?;
         let (mut view, versions) = read_with_versions(session).await?;
         let Some(held) = view.ring.buckets.held.remove(bucket) else {
@@ -303,6 +300,7 @@ pub async fn end_hold(
             return Ok(ring.epoch);
         }
     }
+    Err(Error::Contended { path: paths::RING })
 }
 
 async fn store_settings(

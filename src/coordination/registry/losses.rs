@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_wire::boxed;
 use serde::{Deserialize, Serialize};
 
-use super::access::{self, Attempts};
+use super::access::{self, ATTEMPTS_MAX};
 use super::error::Error;
 use super::paths;
 use super::reading::Versions;
@@ -45,9 +45,7 @@ impl LossRecord {
     #[boxed]
     pub async fn publish(&self, session: &dyn Session, name: &str) -> Result<(), Error> {
         let path = paths::path(&format!("{}{name}", LossRecord::PATH_PREFIX))?;
-        let mut attempts = Attempts::at(LossRecord::PATH_PREFIX);
-        loop {
-            attempts.another()?;
+        for _ in 0..ATTEMPTS_MAX {
             let change = match session.exists(&path).await?.value {
                 Some(stat) => access::set(path.clone(), self, &stat)?,
                 None => access::create(path.clone(), self, CreateMode::Persistent)?,
@@ -56,6 +54,7 @@ impl LossRecord {
                 return Ok(());
             }
         }
+        Err(Error::Contended { path: LossRecord::PATH_PREFIX })
     }
 }
 

@@ -11,7 +11,7 @@ use kv_core::bucket::BucketMap;
 use kv_core::id::{NodeId, StoreId};
 use kv_wire::boxed;
 
-use super::access::{self, Attempts, Record};
+use super::access::{self, ATTEMPTS_MAX, Record};
 use super::change::{self, ChangeRecord, PlanRecord, TransferRecord};
 use super::error::Error;
 use super::paths;
@@ -71,13 +71,12 @@ impl Reader {
     }
 
     async fn read_with_versions(&mut self, session: &dyn Session) -> Result<(View, Versions), Error> {
-        let mut attempts = Attempts::at(paths::RING);
-        loop {
-            attempts.another()?;
+        for _ in 0..ATTEMPTS_MAX {
             if let Some(view) = self.read_once(session).await? {
                 return Ok(view);
             }
         }
+        Err(Error::Contended { path: paths::RING })
     }
 
     /// Reads everything, or returns `None` if the ring changed during the read.

@@ -6,7 +6,7 @@
 use kv_core::id::{ClusterId, Epoch, NodeId, Start, StoreId};
 use kv_wire::boxed;
 
-use super::access::{self, Attempts};
+use super::access::{self, ATTEMPTS_MAX};
 use super::alarms;
 use super::error::Error;
 use super::paths;
@@ -52,9 +52,7 @@ pub struct Admitted {
 /// [`Error::NodeAlive`] while another process is registered as this node.
 #[boxed]
 pub async fn register(session: &dyn Session, joiner: &Joiner, now_ms: u64) -> Result<Admitted, Error> {
-    let mut attempts = Attempts::at(paths::RING);
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let registered = read(session, joiner).await?;
         let place = place(&registered, joiner)?;
         let live = access::read::<Live>(session, &paths::live(place.node())?).await?;
@@ -71,6 +69,7 @@ pub async fn register(session: &dyn Session, joiner: &Joiner, now_ms: u64) -> Re
             }
         }
     }
+    Err(Error::Contended { path: paths::RING })
 }
 
 /// Publishes the ring epoch that `node` routes by. Returns `false` if the live entry does not belong to this session;
@@ -83,9 +82,7 @@ pub async fn acknowledge(session: &dyn Session, node: NodeId, epoch: Epoch) -> R
 /// Updates the node's live entry. Returns `false` if the entry does not belong to this session.
 pub(super) async fn amend(session: &dyn Session, node: NodeId, change: impl Fn(&mut Live)) -> Result<bool, Error> {
     let path = paths::live(node)?;
-    let mut attempts = Attempts::at(paths::LIVE);
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let Some(live) = access::read::<Live>(session, &path).await? else { return Ok(false) };
         if live.stat.owner != Some(session.id()) {
             return Ok(false);
@@ -97,6 +94,7 @@ pub(super) async fn amend(session: &dyn Session, node: NodeId, change: impl Fn(&
         }
         access::write(session, vec![access::set(path.clone(), &amended, &live.stat)?]).await?;
     }
+    Err(Error::Contended { path: paths::LIVE })
 }
 
 /// Reads the records that registration depends on. A new store needs all store records; any other needs only its own.

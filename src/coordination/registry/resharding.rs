@@ -9,7 +9,7 @@ use kv_core::shard::{ReshardStage, Resharding, ShardSpec, check_growth};
 use kv_wire::boxed;
 use serde::{Deserialize, Serialize};
 
-use super::access::{self, Attempts, WriteOutcome};
+use super::access::{self, ATTEMPTS_MAX, WriteOutcome};
 use super::error::Error;
 use super::paths;
 use super::reading::{Versions, read_with_versions};
@@ -144,10 +144,8 @@ impl View {
 /// Stores the plan, and returns [`Resharding::began`].
 #[boxed]
 pub async fn begin_resharding(session: &dyn Session, bucket: &str, count: u16) -> Result<Epoch, Error> {
-    let mut attempts = Attempts::at(paths::RING);
     let mut tried = None;
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         session.sync().await?;
         let (view, versions) = read_with_versions(session).await?;
         if let Some(stored) = view.ring.reshardings().get(bucket).filter(|plan| Some(*plan) == tried.as_ref()) {
@@ -162,6 +160,7 @@ pub async fn begin_resharding(session: &dyn Session, bucket: &str, count: u16) -
             return Ok(ring.epoch);
         }
     }
+    Err(Error::Contended { path: paths::RING })
 }
 
 /// A rebalance that begins meanwhile makes the write fail.
@@ -182,9 +181,7 @@ pub async fn advance_resharding(
     expected_plan: &Resharding,
     step: &ReshardStep,
 ) -> Result<bool, Error> {
-    let mut attempts = Attempts::at(paths::RING);
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let (view, versions) = read_with_versions(session).await?;
         if view.ring.groups().get(bucket).is_none_or(|specs| specs != expected_shards)
             || view.ring.reshardings().get(bucket) != Some(expected_plan)
@@ -233,6 +230,7 @@ pub async fn advance_resharding(
             return Ok(true);
         }
     }
+    Err(Error::Contended { path: paths::RING })
 }
 
 /// Sets the property `shards`.

@@ -10,7 +10,7 @@ use kv_core::mutant;
 use kv_core::sort::ColdSort;
 use kv_wire::boxed;
 
-use super::access::{self, Attempts, WriteOutcome};
+use super::access::{self, ATTEMPTS_MAX, WriteOutcome};
 use super::error::Error;
 use super::records::StoreState;
 use super::view::View;
@@ -26,11 +26,10 @@ pub const RECORD_BYTES_MAX: usize = 512 << 10;
 pub async fn change(session: &dyn Session, name: &str, change: &UserChange) -> Result<Users, Error> {
     let path = paths::path(paths::USERS)?;
     let invalid = |reason: String| Error::Invalid { reason: format!("user '{}': {reason}", name.escape_debug()) };
-    let (mut attempts, mut sent) = (Attempts::at(paths::USERS), None::<Users>);
+    let mut sent = None::<Users>;
     // The user may have just been added through another node.
     session.sync().await?;
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let record = access::read::<Users>(session, &path).await?;
         let (users, expected) = record.map(|record| (record.value, Some(record.stat.version))).unwrap_or_default();
         // An earlier attempt with an unknown outcome was applied.
@@ -51,6 +50,7 @@ pub async fn change(session: &dyn Session, name: &str, change: &UserChange) -> R
         }
         sent = Some(changed);
     }
+    Err(Error::Contended { path: paths::USERS })
 }
 
 /// Like [`change`], for any number of users. It writes nothing if they stay the same.
@@ -60,11 +60,9 @@ pub async fn update(
     change: &(dyn Fn(&mut Users) -> Result<(), String> + Sync),
 ) -> Result<Users, Error> {
     let path = paths::path(paths::USERS)?;
-    let mut attempts = Attempts::at(paths::USERS);
     let mut sent = None;
     session.sync().await?;
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let record = access::read::<Users>(session, &path).await?;
         let (users, expected) = record.map(|record| (record.value, Some(record.stat.version))).unwrap_or_default();
         // An earlier attempt with an unknown outcome was applied.
@@ -87,6 +85,7 @@ pub async fn update(
         }
         sent = Some(changed);
     }
+    Err(Error::Contended { path: paths::USERS })
 }
 
 /// The version of the users in a replica's own state, which is available without a leader.

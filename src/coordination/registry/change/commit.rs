@@ -8,7 +8,7 @@ use kv_core::ring::change::{self, Action, Direction, Moves, Origin, Plan, Refusa
 use kv_wire::boxed;
 use kv_wire::change::ChangeFailure;
 
-use super::super::access::{self, Attempts, Record, WriteOutcome};
+use super::super::access::{self, ATTEMPTS_MAX, Record, WriteOutcome};
 use super::super::error::Error;
 use super::super::paths;
 use super::super::reading::{Versions, read_with_versions};
@@ -37,10 +37,8 @@ pub async fn commit(
     reports: &[StoreReport],
     now_ms: u64,
 ) -> Result<ChangeRecord, Error> {
-    let mut attempts = Attempts::at(paths::CHANGE);
     let mut tried: Option<ChangeRecord> = None;
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         session.sync().await?;
         let (view, versions) = read_with_versions(session).await?;
         if let Some(ours) = tried.take_if(|tried| view.change.as_ref() == Some(tried)) {
@@ -64,6 +62,7 @@ pub async fn commit(
         }
         tried = Some(change);
     }
+    Err(Error::Contended { path: paths::CHANGE })
 }
 
 /// Validates the staged actions and builds the record to commit.
@@ -176,10 +175,8 @@ fn amended(view: &View, running: &ChangeRecord, plan: Plan) -> ChangeRecord {
 #[boxed]
 pub async fn turn_back(session: &dyn Session, number: u64) -> Result<ChangeRecord, Error> {
     let path = paths::path(paths::CHANGE)?;
-    let mut attempts = Attempts::at(paths::CHANGE);
     session.sync().await?;
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let record = access::read::<ChangeRecord>(session, &path).await?;
         let Some(Record { value, stat, .. }) = record.filter(|r| r.value.number == number && r.value.is_running())
         else {
@@ -191,6 +188,7 @@ pub async fn turn_back(session: &dyn Session, number: u64) -> Result<ChangeRecor
         let turned = ChangeRecord { direction: Direction::TurningBack, ..value };
         access::write(session, vec![access::set(path.clone(), &turned, &stat)?]).await?;
     }
+    Err(Error::Contended { path: paths::CHANGE })
 }
 
 /// The operation that replaces the stored rebalance record.

@@ -4,7 +4,7 @@ use kv_core::id::{NodeId, StoreId};
 use kv_core::recovery::{Copies, StoreReport};
 use kv_wire::boxed;
 
-use super::super::access::{self, Attempts};
+use super::super::access::{self, ATTEMPTS_MAX};
 use super::super::error::Error;
 use super::super::paths;
 use super::super::records::{Live, RingRecord, Standing, StoreRecord, StoreState};
@@ -25,10 +25,8 @@ pub async fn forget(
     now_ms: u64,
 ) -> Result<NodeId, Error> {
     let (path, ring_path) = (paths::store(store)?, paths::path(paths::RING)?);
-    let mut attempts = Attempts::at(paths::STORES);
     session.sync().await?;
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let refuse = |reason: String| Err(Error::Invalid { reason });
         let Some(record) = access::read::<StoreRecord>(session, &path).await? else {
             return refuse(format!("store {store} is not known to this cluster"));
@@ -72,4 +70,5 @@ pub async fn forget(
         let forgotten = StoreRecord { state: StoreState::Forgotten, since_ms: now_ms, ..record.value };
         access::write(session, vec![access::set(path.clone(), &forgotten, &record.stat)?, ring_change]).await?;
     }
+    Err(Error::Contended { path: paths::STORES })
 }

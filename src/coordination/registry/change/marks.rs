@@ -6,7 +6,7 @@ use kv_core::id::{Partition, Start, StoreId};
 use kv_core::ring::change::Marks;
 use kv_wire::boxed;
 
-use super::super::access::{self, Attempts, WriteOutcome};
+use super::super::access::{self, ATTEMPTS_MAX, WriteOutcome};
 use super::super::error::Error;
 use super::super::paths;
 use super::records::TransferRecord;
@@ -70,9 +70,7 @@ impl TransferRecord {
 
 async fn edit(session: &dyn Session, store: StoreId, edit: impl Fn(&mut TransferRecord)) -> Result<(), Error> {
     let path = paths::transfers(store)?;
-    let mut attempts = Attempts::at(paths::TRANSFERS);
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let before = access::read::<TransferRecord>(session, &path).await?;
         let mut record = before.as_ref().map(|before| before.value.clone()).unwrap_or_default();
         edit(&mut record);
@@ -86,4 +84,5 @@ async fn edit(session: &dyn Session, store: StoreId, edit: impl Fn(&mut Transfer
             return Ok(());
         }
     }
+    Err(Error::Contended { path: paths::TRANSFERS })
 }

@@ -2,7 +2,7 @@
 
 use kv_wire::boxed;
 
-use super::super::access::{self, Attempts, WriteOutcome};
+use super::super::access::{self, ATTEMPTS_MAX, WriteOutcome};
 use super::super::error::Error;
 use super::super::paths;
 use super::super::records::ClusterRecord;
@@ -12,10 +12,8 @@ use crate::api::Session;
 #[boxed]
 pub async fn set_auto_remove_after(session: &dyn Session, after_ms: Option<u64>) -> Result<(), Error> {
     let path = paths::path(paths::CLUSTER)?;
-    let mut attempts = Attempts::at(paths::CLUSTER);
     session.sync().await?;
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let cluster = access::read::<ClusterRecord>(session, &path).await?.ok_or(Error::NotFounded)?;
         if cluster.value.auto_remove_after_ms == after_ms {
             return Ok(());
@@ -26,4 +24,5 @@ pub async fn set_auto_remove_after(session: &dyn Session, after_ms: Option<u64>)
             return Ok(());
         }
     }
+    Err(Error::Contended { path: paths::CLUSTER })
 }

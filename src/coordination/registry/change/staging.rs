@@ -4,7 +4,7 @@ use kv_core::ring::change::{self, Action, Direction};
 use kv_wire::boxed;
 use kv_wire::change::{ChangeFailure, StagedReport};
 
-use super::super::access::{self, Attempts, Record, WriteOutcome};
+use super::super::access::{self, ATTEMPTS_MAX, Record, WriteOutcome};
 use super::super::error::Error;
 use super::super::paths;
 use super::super::reading::read;
@@ -47,10 +47,8 @@ pub async fn clear(session: &dyn Session) -> Result<StagedReport, Error> {
 /// Updates the staged actions. Needs no sync, because a stale read fails the conditional write.
 async fn edit(session: &dyn Session, edit: impl Fn(&mut Vec<Action>) -> Vec<Action>) -> Result<StagedReport, Error> {
     let path = paths::path(paths::PLAN)?;
-    let mut attempts = Attempts::at(paths::PLAN);
     let mut written = None;
-    loop {
-        attempts.another()?;
+    for _ in 0..ATTEMPTS_MAX {
         let before = access::read::<PlanRecord>(session, &path).await?;
         let version = version(before.as_ref());
         if let Some(record) = before.as_ref().map(|before| &before.value)
@@ -69,6 +67,7 @@ async fn edit(session: &dyn Session, edit: impl Fn(&mut Vec<Action>) -> Vec<Acti
         }
         written = Some((record, superseded));
     }
+    Err(Error::Contended { path: paths::PLAN })
 }
 
 /// The plan version that operators see; 0 if nothing was ever staged.
