@@ -41,6 +41,14 @@ pub(super) async fn read<T: DeserializeOwned>(session: &dyn Session, path: &Path
     }
 }
 
+/// Reads a record, which is the default if the znode is absent, and the metadata to [`put`] it back with.
+pub(super) async fn read_or_default<T: DeserializeOwned + Default>(
+    session: &dyn Session,
+    path: &Path,
+) -> Result<(T, Option<Stat>), Error> {
+    Ok(read(session, path).await?.map(|record| (record.value, Some(record.stat))).unwrap_or_default())
+}
+
 /// Lists a znode's children; empty if the znode is absent.
 pub(super) async fn names(session: &dyn Session, path: &Path) -> Result<Vec<String>, Error> {
     match session.children(path).await {
@@ -58,6 +66,14 @@ pub(super) fn create<T: Serialize>(path: Path, value: &T, mode: CreateMode) -> R
 pub(super) fn set<T: Serialize>(path: Path, value: &T, expected: &Stat) -> Result<Change, Error> {
     let data = encode(&path, value)?;
     Ok(Change::Set { path, data, expected: Some(expected.version) })
+}
+
+/// Replaces the persistent record that was read as `before`, or creates it if there was none.
+pub(super) fn put<T: Serialize>(path: Path, value: &T, before: Option<&Stat>) -> Result<Change, Error> {
+    match before {
+        Some(stat) => set(path, value, stat),
+        None => create(path, value, CreateMode::Persistent),
+    }
 }
 
 #[derive(PartialEq, Eq, Debug)]

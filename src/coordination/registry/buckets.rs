@@ -16,10 +16,9 @@ use kv_wire::boxed;
 use super::access::{self, ATTEMPTS_MAX, WriteOutcome};
 use super::error::Error;
 use super::paths;
-use super::records::{BucketRecord, ClusterRecord, Rest, RingRecord};
+use super::records::{BucketRecord, ClusterRecord, RingRecord};
 use super::view::View;
 use crate::api::Session;
-use crate::tree::CreateMode;
 
 /// No database is created on demand once this many buckets are transactional. The ring record must fit in one write.
 const GROUPS_ON_DEMAND_MAX: usize = 2048;
@@ -195,17 +194,9 @@ pub async fn update_bucket(
         if let Some(groups) = groups {
             new_ring.set_groups(name, groups);
         }
-        let epoch = new_ring.epoch;
-        let change = match own {
-            Some(record) => {
-                let new = BucketRecord { properties, epoch, rest: record.value.rest };
-                access::set(path.clone(), &new, &record.stat)?
-            }
-            None => {
-                let new = BucketRecord { properties, epoch, rest: Rest::new() };
-                access::create(path.clone(), &new, CreateMode::Persistent)?
-            }
-        };
+        let (rest, stat) = own.map(|record| (record.value.rest, Some(record.stat))).unwrap_or_default();
+        let record = BucketRecord { properties, epoch: new_ring.epoch, rest };
+        let change = access::put(path.clone(), &record, stat.as_ref())?;
         let changes = vec![access::set(ring_path.clone(), &new_ring, &ring.stat)?, change];
         if access::write(session, changes).await? == WriteOutcome::Applied {
             return Ok(settings);

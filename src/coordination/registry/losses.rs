@@ -12,7 +12,6 @@ use super::paths;
 use super::reading::Versions;
 use super::view::View;
 use crate::api::Session;
-use crate::tree::CreateMode;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LossRecord {
@@ -46,10 +45,7 @@ impl LossRecord {
     pub async fn publish(&self, session: &dyn Session, name: &str) -> Result<(), Error> {
         let path = paths::path(&format!("{}{name}", LossRecord::PATH_PREFIX))?;
         for _ in 0..ATTEMPTS_MAX {
-            let change = match session.exists(&path).await?.value {
-                Some(stat) => access::set(path.clone(), self, &stat)?,
-                None => access::create(path.clone(), self, CreateMode::Persistent)?,
-            };
+            let change = access::put(path.clone(), self, session.exists(&path).await?.value.as_ref())?;
             if access::write(session, vec![change]).await? == access::WriteOutcome::Applied {
                 return Ok(());
             }

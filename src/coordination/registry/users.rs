@@ -3,7 +3,6 @@
 //! All users are in one record, so a node applies each version atomically. After persisting a version, a node publishes
 //! its number in its live entry.
 
-use bytes::Bytes;
 use kv_core::access::{UserChange, Users};
 use kv_core::id::NodeId;
 use kv_core::mutant;
@@ -16,7 +15,7 @@ use super::records::StoreState;
 use super::view::View;
 use super::{paths, register};
 use crate::api::Session;
-use crate::tree::{Change, CreateMode, Tree};
+use crate::tree::Tree;
 
 /// The record's size limit, well below every provider's limit for one write.
 pub const RECORD_BYTES_MAX: usize = 512 << 10;
@@ -30,8 +29,7 @@ pub async fn change(session: &dyn Session, name: &str, change: &UserChange) -> R
     // The user may have just been added through another node.
     session.sync().await?;
     for _ in 0..ATTEMPTS_MAX {
-        let record = access::read::<Users>(session, &path).await?;
-        let (users, expected) = record.map(|record| (record.value, Some(record.stat.version))).unwrap_or_default();
+        let (users, stat) = access::read_or_default::<Users>(session, &path).await?;
         // An earlier attempt with an unknown outcome was applied.
         if sent.is_some_and(|sent| users.version >= sent.version && users.has_same_user(name, &sent)) {
             return Ok(users);
@@ -40,12 +38,13 @@ pub async fn change(session: &dyn Session, name: &str, change: &UserChange) -> R
             return Err(invalid("the user exists and has ACL rules; change it with ACL SETUSER".into()));
         }
         let changed = users.changed(name, change).map_err(|bad| invalid(bad.to_string()))?;
-        let data = access::encode(&path, &changed)?;
+        let bytes = access::encode(&path, &changed)?.len();
         let grows = matches!(change, UserChange::Add(_) | UserChange::Grant(_));
-        if grows && data.len() > RECORD_BYTES_MAX {
+        if grows && bytes > RECORD_BYTES_MAX {
             return Err(invalid(format!("users and permissions would exceed {RECORD_BYTES_MAX} bytes; remove some")));
         }
-        if store(session, data, expected).await? == WriteOutcome::Applied {
+        let write = access::put(path.clone(), &changed, stat.as_ref())?;
+        if access::write(session, vec![write]).await? == WriteOutcome::Applied {
             return Ok(changed);
         }
         sent = Some(changed);
@@ -63,8 +62,7 @@ pub async fn update(
     let mut sent = None;
     session.sync().await?;
     for _ in 0..ATTEMPTS_MAX {
-        let record = access::read::<Users>(session, &path).await?;
-        let (users, expected) = record.map(|record| (record.value, Some(record.stat.version))).unwrap_or_default();
+        let (users, stat) = access::read_or_default::<Users>(session, &path).await?;
         // An earlier attempt with an unknown outcome was applied.
         if sent.as_ref() == Some(&users) {
             return Ok(users);
@@ -75,12 +73,13 @@ pub async fn update(
             return Ok(users);
         }
         changed.version += 1;
-        let data = access::encode(&path, &changed)?;
-        if data.len() > RECORD_BYTES_MAX && data.len() > access::encode(&path, &users)?.len() {
+        let bytes = access::encode(&path, &changed)?.len();
+        if bytes > RECORD_BYTES_MAX && bytes > access::encode(&path, &users)?.len() {
             let reason = format!("no user was changed: together they would exceed {RECORD_BYTES_MAX} bytes");
             return Err(Error::Invalid { reason });
         }
-        if store(session, data, expected).await? == WriteOutcome::Applied {
+        let write = access::put(path.clone(), &changed, stat.as_ref())?;
+        if access::write(session, vec![write]).await? == WriteOutcome::Applied {
             return Ok(changed);
         }
         sent = Some(changed);
@@ -93,15 +92,6 @@ pub fn version_in(tree: &Tree) -> Result<u64, Error> {
     let path = paths::path(paths::USERS)?;
     let Ok(content) = tree.get(&path) else { return Ok(0) };
     Ok(access::decode::<Users>(&path, &content.data)?.version)
-}
-
-async fn store(session: &dyn Session, data: Bytes, expected: Option<u64>) -> Result<WriteOutcome, Error> {
-    let path = paths::path(paths::USERS)?;
-    let write = match expected {
-        Some(_) => Change::Set { path, data, expected },
-        None => Change::Create { path, data, mode: CreateMode::Persistent },
-    };
-    access::write(session, vec![write]).await
 }
 
 /// Publishes the version of the users that `node` enforces.

@@ -14,10 +14,10 @@ use super::super::paths;
 use super::super::reading::{Versions, read_with_versions};
 use super::super::view::View;
 use super::records::{ChangeRecord, MemberChange, PlanRecord, Terms};
+use super::replication;
 use super::situation::situation;
-use super::{replication, staging};
 use crate::api::Session;
-use crate::tree::{Change, CreateMode};
+use crate::tree::Change;
 
 /// Starts a rebalance from the staged actions, provided that they are still at `version`. `force` overrides the
 /// refusals that allow it, and `through` is the node that handles the request.
@@ -46,9 +46,9 @@ pub async fn commit(
         }
         let mut change = committed(&view, version, force, through, reports, now_ms)?;
         let lowered = replication::begin(&view, &mut change)?;
-        let staged = versions.plan.clone().map(|stat| staging::of(&view, stat));
         let nothing = PlanRecord { actions: vec![], ..view.staged.record.clone() };
-        let mut writes = vec![written(&change, &versions)?, staging::replaced(&nothing, staged.as_ref())?];
+        let cleared = access::put(paths::path(paths::PLAN)?, &nothing, versions.plan.as_ref())?;
+        let mut writes = vec![written(&change, &versions)?, cleared];
         if let Some(cluster) = lowered {
             let mut ring = view.ring;
             ring.epoch.counter += 1;
@@ -193,9 +193,5 @@ pub async fn turn_back(session: &dyn Session, number: u64) -> Result<ChangeRecor
 
 /// The operation that replaces the stored rebalance record.
 pub(super) fn written(change: &ChangeRecord, versions: &Versions) -> Result<Change, Error> {
-    let path = paths::path(paths::CHANGE)?;
-    match &versions.change {
-        Some(stat) => access::set(path, change, stat),
-        None => access::create(path, change, CreateMode::Persistent),
-    }
+    access::put(paths::path(paths::CHANGE)?, change, versions.change.as_ref())
 }

@@ -11,7 +11,6 @@ use super::super::error::Error;
 use super::super::paths;
 use super::records::TransferRecord;
 use crate::api::Session;
-use crate::tree::CreateMode;
 
 const CONFIRMED_START: &str = "confirmed_start";
 
@@ -71,15 +70,13 @@ impl TransferRecord {
 async fn edit(session: &dyn Session, store: StoreId, edit: impl Fn(&mut TransferRecord)) -> Result<(), Error> {
     let path = paths::transfers(store)?;
     for _ in 0..ATTEMPTS_MAX {
-        let before = access::read::<TransferRecord>(session, &path).await?;
-        let mut record = before.as_ref().map(|before| before.value.clone()).unwrap_or_default();
+        let (before, stat) = access::read_or_default::<TransferRecord>(session, &path).await?;
+        let mut record = before.clone();
         edit(&mut record);
-        let change = match &before {
-            Some(before) if before.value == record => return Ok(()),
-            Some(before) => access::set(path.clone(), &record, &before.stat)?,
-            None if record == TransferRecord::default() => return Ok(()),
-            None => access::create(path.clone(), &record, CreateMode::Persistent)?,
-        };
+        if record == before {
+            return Ok(());
+        }
+        let change = access::put(path.clone(), &record, stat.as_ref())?;
         if access::write(session, vec![change]).await? == WriteOutcome::Applied {
             return Ok(());
         }

@@ -8,12 +8,10 @@ use super::super::access::{self, ATTEMPTS_MAX, Record, WriteOutcome};
 use super::super::error::Error;
 use super::super::paths;
 use super::super::reading::read;
-use super::super::view::View;
 use super::records::PlanRecord;
 use super::replication::check_buckets;
 use super::situation::situation;
 use crate::api::Session;
-use crate::tree::{Change, CreateMode, Stat};
 
 /// A sanity limit, above any realistic node count.
 const ACTIONS_MAX: usize = 4096;
@@ -62,7 +60,8 @@ async fn edit(session: &dyn Session, edit: impl Fn(&mut Vec<Action>) -> Vec<Acti
         if record.actions.len() > ACTIONS_MAX {
             return Err(Error::Invalid { reason: format!("at most {ACTIONS_MAX} actions can be staged") });
         }
-        if access::write(session, vec![replaced(&record, before.as_ref())?]).await? == WriteOutcome::Applied {
+        let change = access::put(path.clone(), &record, before.as_ref().map(|before| &before.stat))?;
+        if access::write(session, vec![change]).await? == WriteOutcome::Applied {
             return Ok(StagedReport { version: version + 1, actions: record.actions, superseded });
         }
         written = Some((record, superseded));
@@ -73,17 +72,4 @@ async fn edit(session: &dyn Session, edit: impl Fn(&mut Vec<Action>) -> Vec<Acti
 /// The plan version that operators see; 0 if nothing was ever staged.
 pub(in super::super) fn version(staged: Option<&Record<PlanRecord>>) -> u64 {
     staged.map_or(0, |staged| staged.stat.version + 1)
-}
-
-pub(super) fn of(view: &View, stat: Stat) -> Record<PlanRecord> {
-    Record { value: view.staged.record.clone(), stat }
-}
-
-/// The operation that replaces `before` with `record`.
-pub(super) fn replaced(record: &PlanRecord, before: Option<&Record<PlanRecord>>) -> Result<Change, Error> {
-    let path = paths::path(paths::PLAN)?;
-    match before {
-        Some(before) => access::set(path, record, &before.stat),
-        None => access::create(path, record, CreateMode::Persistent),
-    }
 }
