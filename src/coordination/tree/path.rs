@@ -37,7 +37,7 @@ pub enum PathError {
 
 impl Path {
     pub const BYTES_MAX: usize = 1024;
-    /// The maximum number of components. Every change looks up the watches on all its ancestors.
+    /// The maximum number of components.
     pub const DEPTH_MAX: usize = 32;
 
     pub fn root() -> Path {

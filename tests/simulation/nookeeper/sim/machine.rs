@@ -233,7 +233,7 @@ impl Machine {
                 None => {}
             }
             if let Some(applied) = status.applied_index.filter(|_| looks % LOOKS_PER_COPY == 0) {
-                let state = nookeeper.with_state(|state| state.snapshot()).expect("a state has a form");
+                let state = nookeeper.with_state(|state| state.snapshot()).into();
                 self.oracle.recorder.replica(Replica { name: self.name.clone(), applied, state });
             }
             sleep(LOOK).await;
