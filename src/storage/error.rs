@@ -9,8 +9,8 @@ use super::{access, disk, fjall};
 
 /// A storage error.
 ///
-/// A replica needs to know whether the write certainly did not happen ([`StorageError::is_surely_unapplied`]) and
-/// whether it can keep writing ([`StorageError::needs_reopen`]). Most other variants arise at startup.
+/// A replica needs to know whether the write certainly did not happen ([`StorageError::is_surely_unapplied`]). Most
+/// other variants arise at startup.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// Free space is below the reserve. Nothing was written; reads continue.
@@ -169,11 +169,6 @@ impl StorageError {
     /// Whether an [`apply`](super::Engine::apply) that failed with this error has no effect, even after a restart.
     pub fn is_surely_unapplied(&self) -> bool {
         matches!(self, StorageError::DiskFull { .. } | StorageError::OutOfBounds { .. })
-    }
-
-    /// Whether the engine rejects all writes until it is reopened.
-    pub fn needs_reopen(&self) -> bool {
-        matches!(self, StorageError::Poisoned { .. } | StorageError::Closed)
     }
 }
 

@@ -10,7 +10,6 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::sync::lock;
@@ -44,7 +43,6 @@ struct State {
     next_sync_fails: bool,
     full: bool,
     free_bytes: Option<u64>,
-    sync_latency: Duration,
 }
 
 impl MemoryDisk {
@@ -113,7 +111,8 @@ impl MemoryDisk {
     /// Removes all injected faults.
     pub fn heal(&self) {
         let mut state = lock(&self.state);
-        (state.next_sync_fails, state.full, state.sync_latency) = (false, false, Duration::ZERO);
+        state.next_sync_fails = false;
+        state.full = false;
     }
 
     /// Makes every batch fail with [`StorageError::DiskFull`].
@@ -128,15 +127,6 @@ impl MemoryDisk {
 
     pub(crate) fn free_bytes(&self) -> Option<u64> {
         lock(&self.state).free_bytes
-    }
-
-    /// Sets the simulated sync latency. The engine never waits; its caller does, in virtual time.
-    pub fn set_sync_latency(&self, latency: Duration) {
-        lock(&self.state).sync_latency = latency;
-    }
-
-    pub fn sync_latency(&self) -> Duration {
-        lock(&self.state).sync_latency
     }
 
     /// How many batches a power loss could undo.

@@ -208,7 +208,7 @@ mod tests {
         (1..YOUNG_RUNS_HIGH).for_each(|_| add_table(&engine).unwrap());
         until("a compaction has failed", || engine.store.integrity.is_compaction_blocked(Space::Objects));
         let error = (0..2).find_map(|_| add_table(&engine).err()).unwrap();
-        assert!(error.needs_reopen() && engine.damage().is_some(), "{error}");
+        assert!(matches!(error, StorageError::Poisoned { .. }) && engine.damage().is_some(), "{error}");
     }
 
     #[test]

@@ -118,7 +118,7 @@ fn refuses_writes_below_the_reserve_and_still_reads() {
     engine.apply(batch.clone()).expect("a large reserve leaves room for deletes");
     engine.reserve = Reserve::new(u64::MAX);
     let error = engine.apply(batch).unwrap_err();
-    assert!(matches!(error, StorageError::DiskFull { .. }) && !error.needs_reopen(), "{error}");
+    assert!(matches!(error, StorageError::DiskFull { .. }), "{error}");
     assert_eq!(engine.get(Space::Objects, b"key").unwrap().unwrap(), "value");
 }
 
@@ -190,8 +190,8 @@ fn a_failure_in_the_background_poisons() {
             applied.err()
         })
         .unwrap();
-    assert!(error.needs_reopen(), "{error}");
-    assert!(engine.sync().unwrap_err().needs_reopen());
+    assert!(matches!(error, StorageError::Poisoned { .. }), "{error}");
+    assert!(matches!(engine.sync(), Err(StorageError::Poisoned { .. })));
     assert_eq!(engine.get(Space::Objects, b"key").unwrap().unwrap(), "value", "reads go on");
 }
 

@@ -153,9 +153,9 @@ fn a_failed_sync_poisons_until_it_is_opened_again() {
     let engine = disk.open();
     put(&engine, 1, 1).unwrap();
     disk.fail_next_sync();
-    assert!(engine.sync().unwrap_err().needs_reopen());
-    assert!(engine.sync().unwrap_err().needs_reopen());
-    assert!(put(&engine, 2, 2).unwrap_err().needs_reopen());
+    assert!(matches!(engine.sync(), Err(StorageError::Poisoned { .. })));
+    assert!(matches!(engine.sync(), Err(StorageError::Poisoned { .. })));
+    assert!(matches!(put(&engine, 2, 2), Err(StorageError::Poisoned { .. })));
     assert_eq!(values(&engine), [(1, 1)], "reads go on");
     let engine = disk.open();
     put(&engine, 2, 2).unwrap();
@@ -168,7 +168,7 @@ fn a_full_disk_refuses_and_recovers_by_itself() {
     let engine = disk.open();
     disk.set_full(true);
     let error = put(&engine, 1, 1).unwrap_err();
-    assert!(error.is_surely_unapplied() && !error.needs_reopen(), "{error}");
+    assert!(error.is_surely_unapplied(), "{error}");
     assert!(values(&engine).is_empty());
     disk.set_full(false);
     put(&engine, 1, 1).unwrap();
