@@ -21,7 +21,7 @@
 //! If a disk is mounted over the directory while it is open, nothing on that disk is changed
 //! ([`DataDir::is_in_place`]).
 
-mod aside;
+pub(crate) mod aside;
 mod beside;
 mod clean;
 mod private;
@@ -35,7 +35,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use beside::Note;
-use kv_core::id::{ClusterId, NodeId, StoreId};
+use kv_core::id::{NodeId, StoreId};
 pub use spare::has_room;
 pub(crate) use spare::shrink as shrink_spare;
 
@@ -134,16 +134,6 @@ impl DataDir {
         self.missing().is_some_and(|(note, _)| note.is_mounted) && !take::is_mounted(&self.path)
     }
 
-    /// Whether the directory contains a quarantined store.
-    pub fn has_set_aside(&self) -> bool {
-        aside::is_in(&self.path)
-    }
-
-    /// The cluster of the store that was last quarantined here.
-    pub(crate) fn former_cluster(&self) -> Option<ClusterId> {
-        aside::last_cluster(&self.path)
-    }
-
     /// Records next to the directory which store belongs in it. Best effort.
     pub fn note_beside(&self) {
         beside::note(&self.path, &self.identity);
@@ -169,12 +159,12 @@ impl DataDir {
 
     /// See [`Home::adopt`](super::home::Home::adopt).
     pub fn adopt(&mut self, joined: Joined, store: StoreId) -> Result<(), StorageError> {
-        self.change(|identity, path| identity.adopt(path, joined, store))
+        self.try_change(|identity, path| identity.adopt(path, joined, store))
     }
 
     /// See [`Home::set_generation`](super::home::Home::set_generation).
     pub fn set_generation(&mut self, generation: u32) -> Result<(), StorageError> {
-        self.change(|identity, path| identity.raise(path, generation))
+        self.try_change(|identity, path| identity.raise(path, generation))
     }
 
     /// Durably raises the format to at least `format`, so that older releases refuse the directory.
@@ -182,10 +172,7 @@ impl DataDir {
         if self.identity.format >= format {
             return Ok(());
         }
-        self.change(|identity, _| {
-            identity.format = format;
-            Ok(())
-        })?;
+        self.change(|identity| identity.format = format)?;
         // No earlier release has used a directory that this start has created.
         if self.identity.start > 1 {
             log::info!(
@@ -197,20 +184,14 @@ impl DataDir {
 
     /// Durably decrements the start number, so that the next open uses the same number again.
     pub fn withdraw_start(&mut self) -> Result<(), StorageError> {
-        self.change(|identity, _| {
-            identity.withdraw_start();
-            Ok(())
-        })
+        self.change(Identity::withdraw_start)
     }
 
     /// Also forgets how far the files had advanced, because an operator has declared them an old copy.
     pub(crate) fn raise_start(&mut self, start: u64) -> Result<(), StorageError> {
         self.check_place()?;
         self.reset_progress()?;
-        self.change(|identity, _| {
-            identity.start = identity.start.max(start);
-            Ok(())
-        })
+        self.change(|identity| identity.start = identity.start.max(start))
     }
 
     /// Call it before [`DataDir::set_aside`].
@@ -219,18 +200,11 @@ impl DataDir {
         aside::mark_old_copy(&self.path, &self.identity, fresh)
     }
 
-    pub(crate) fn replaces_old_copy(&self) -> bool {
-        aside::has_old_copy(&self.path, self.identity.store)
-    }
-
     /// Quarantines the store in `set-aside-<start>-<store>/` and starts a new one with the random ID `fresh`. The
     /// engine and the coordination database must be closed. After a crash, either the old store is unchanged or the
     /// next open completes the move.
     pub fn set_aside(&mut self, fresh: StoreId) -> Result<(), StorageError> {
-        self.change(|identity, _| {
-            identity.successor = Some(fresh);
-            Ok(())
-        })?;
+        self.change(|identity| identity.successor = Some(fresh))?;
         self.identity = aside::finish(&self.path, self.identity.clone())?;
         (self.was_clean, self.missing) = (false, None);
         self.reset_progress()
@@ -259,10 +233,7 @@ impl DataDir {
         let engine = open(&path)?;
         private::restrict(&path);
         disk::sync_directories(&path).map_err(|error| StorageError::io(&path, error))?;
-        self.change(|identity, _| {
-            identity.engine_made = true;
-            Ok(())
-        })?;
+        self.change(|identity| identity.engine_made = true)?;
         Ok(engine)
     }
 
@@ -296,10 +267,7 @@ impl DataDir {
         let opened = open(&path)?;
         private::restrict(&path);
         disk::sync_directory(&self.path).map_err(|error| StorageError::io(&path, error))?;
-        self.change(|identity, _| {
-            identity.coordination_made = true;
-            Ok(())
-        })?;
+        self.change(|identity| identity.coordination_made = true)?;
         Ok(opened)
     }
 
@@ -314,16 +282,13 @@ impl DataDir {
     /// one. The file must be closed, and [`DataDir::set_generation`] must first have given the store a new Raft
     /// identity.
     pub fn drop_coordination(&mut self) -> Result<(), StorageError> {
-        self.change(|identity, _| {
-            identity.coordination_made = false;
-            Ok(())
-        })?;
+        self.change(|identity| identity.coordination_made = false)?;
         remove_file(&self.coordination_file())
     }
 
     /// See [`Home::rejoin_coordination`](super::home::Home::rejoin_coordination).
     pub(crate) fn rejoin_coordination(&mut self, generation: u32) -> Result<(), StorageError> {
-        self.change(|identity, path| {
+        self.try_change(|identity, path| {
             identity.coordination_made = false;
             identity.raise(path, generation)
         })?;
@@ -355,8 +320,15 @@ impl DataDir {
         error.at_stake(&self.path, &self.identity.describe())
     }
 
+    fn change(&mut self, change: impl FnOnce(&mut Identity)) -> Result<(), StorageError> {
+        self.try_change(|identity, _| {
+            change(identity);
+            Ok(())
+        })
+    }
+
     /// Changes the identity on disk, and then in memory.
-    fn change(
+    fn try_change(
         &mut self,
         change: impl FnOnce(&mut Identity, &Path) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {

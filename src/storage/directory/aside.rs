@@ -52,11 +52,12 @@ fn folders(path: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Whether the directory at `path` contains a quarantined store.
-pub(super) fn is_in(path: &Path) -> bool {
+pub(crate) fn is_in(path: &Path) -> bool {
     folders(path).next().is_some()
 }
 
-pub(super) fn last_cluster(path: &Path) -> Option<ClusterId> {
+/// The cluster of the store that was last quarantined here.
+pub(crate) fn last_cluster(path: &Path) -> Option<ClusterId> {
     let last = folders(path).max_by_key(|folder| folder.metadata().and_then(|metadata| metadata.modified()).ok())?;
     Some(read_identity(&last).ok()??.joined?.cluster)
 }
@@ -70,7 +71,7 @@ pub(super) fn mark_old_copy(path: &Path, identity: &Identity, successor: StoreId
     disk::replace_file(&folder, &old_copy_marker(successor), &[]).map_err(|error| StorageError::io(&folder, error))
 }
 
-pub(super) fn has_old_copy(path: &Path, successor: StoreId) -> bool {
+pub(crate) fn has_old_copy(path: &Path, successor: StoreId) -> bool {
     folders(path).any(|folder| !matches!(folder.join(old_copy_marker(successor)).try_exists(), Ok(false)))
 }
 

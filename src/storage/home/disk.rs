@@ -7,7 +7,7 @@ use std::time::Duration;
 use kv_core::id::{ClusterId, NodeId, StoreId};
 
 use super::{FreeSpace, Home, Identity, Joined, JournalCut, coordination, holdings, release};
-use crate::directory::{DataDir, ENGINE, Expected, Note};
+use crate::directory::{DataDir, ENGINE, Expected, Note, aside};
 use crate::fjall::{self, FjallEngine, Settings, cut, migration, salvage};
 use crate::identity::FORMAT_OF_KEYSPACES;
 use crate::{Engine, StorageError, disk};
@@ -102,11 +102,11 @@ impl Home for DiskHome {
     }
 
     fn has_set_aside(&self) -> bool {
-        self.directory.has_set_aside()
+        aside::is_in(self.directory.path())
     }
 
     fn former_cluster(&self) -> Option<ClusterId> {
-        self.directory.former_cluster()
+        aside::last_cluster(self.directory.path())
     }
 
     fn note_beside(&self) {
@@ -159,7 +159,7 @@ impl Home for DiskHome {
     }
 
     fn replaces_old_copy(&self) -> bool {
-        self.directory.replaces_old_copy()
+        aside::has_old_copy(self.directory.path(), self.identity().store)
     }
 
     fn request_quarantine(&mut self) {
