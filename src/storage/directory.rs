@@ -366,11 +366,7 @@ pub(crate) fn containing(engine: &Path) -> Option<&Path> {
 /// `None` if the directory has no `store.toml`.
 pub(crate) fn read_identity(directory: &Path) -> Result<Option<Identity>, StorageError> {
     let path = directory.join(identity::FILE);
-    match fs::read(&path) {
-        Ok(content) => Identity::decode(&path, &content).map(Some),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(StorageError::io(&path, error)),
-    }
+    disk::read_if_exists(&path)?.map(|content| Identity::decode(&path, &content)).transpose()
 }
 
 /// Corrects the start number of an older `store.toml`, and fails if the file lacks more than that.

@@ -15,7 +15,7 @@
 //!
 //! Releases up to 0.1.6 do not maintain the file, so it does not count after one of them has started.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -67,12 +67,7 @@ pub(crate) struct Recorded {
 impl Recorded {
     /// `None` unless the file describes the store `identity`. Without an identity, any intact file counts.
     pub fn read(directory: &Path, identity: Option<&Identity>) -> Result<Option<Recorded>, StorageError> {
-        let path = directory.join(FILE);
-        let content = match fs::read(&path) {
-            Ok(content) => content,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(StorageError::io(&path, error)),
-        };
+        let Some(content) = disk::read_if_exists(&directory.join(FILE))? else { return Ok(None) };
         let Some(mut header) = unseal(&content, IDENTITY_AT) else { return Ok(None) };
         let store = StoreId(header.get_u128());
         let start = header.get_u64();

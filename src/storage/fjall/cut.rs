@@ -90,12 +90,7 @@ pub(super) fn write(directory: &Path, name: &str, content: &[u8]) -> Result<(), 
 }
 
 fn read(database: &Path, name: &str) -> Result<Option<String>, StorageError> {
-    let path = database.join(name);
-    match fs::read(&path) {
-        Ok(content) => Ok(Some(String::from_utf8_lossy(&content).into())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(StorageError::io(&path, error)),
-    }
+    Ok(disk::read_if_exists(&database.join(name))?.map(|content| String::from_utf8_lossy(&content).into()))
 }
 
 fn remove(database: &Path, name: &str) -> Result<(), StorageError> {

@@ -15,7 +15,7 @@
 //! Fjall logs what it truncates only at its lowest levels, so this module compares lengths. Every batch ends in a
 //! nonzero byte and unwritten space is zero, so the last nonzero byte marks the end of the data.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufReader};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -70,17 +70,13 @@ struct Scan {
 impl Journals {
     /// Finds the end of the data in each journal in `directory`, which need not exist.
     pub fn open(directory: &Path) -> Result<Journals, StorageError> {
-        let entries = match fs::read_dir(directory) {
-            Ok(entries) => entries,
+        let paths = match disk::list(directory) {
+            Ok(paths) => paths,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Journals(Vec::new())),
             Err(error) => return Err(StorageError::io(directory, error)),
         };
         let mut journals = Vec::new();
-        for entry in entries {
-            let path = entry.map_err(|error| StorageError::io(directory, error))?.path();
-            if !is_journal(&path) {
-                continue;
-            }
+        for path in paths.into_iter().filter(|path| is_journal(path)) {
             let at_path = |error| StorageError::io(&path, error);
             let file = File::options().read(true).write(true).open(&path).map_err(at_path)?;
             let end = data_end(&file).map_err(at_path)?;
@@ -256,6 +252,7 @@ fn data_end(file: &File) -> io::Result<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::io::Write;
 
     use super::super::{Batch, Engine, FjallEngine, Settings, Space};

@@ -11,9 +11,9 @@ use ::fjall::{AbstractTree, SeqNo};
 use lsm_tree::SequenceNumberCounter;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::super::StorageError;
 use super::numbered::number;
 use super::reading_failed;
+use crate::{StorageError, disk};
 
 pub(super) const TREES: &str = "keyspaces";
 const CURRENT: &str = "current";
@@ -50,8 +50,7 @@ pub(super) fn highest_flushed_in(tree: &Path) -> Result<Option<SeqNo>, StorageEr
 
 fn trees(database: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let folder = database.join(TREES);
-    let listed = fs::read_dir(&folder).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let mut trees: Vec<PathBuf> = listed.map_err(|error| StorageError::missing_or_io(&folder, error))?;
+    let mut trees = disk::list(&folder).map_err(|error| StorageError::missing_or_io(&folder, error))?;
     trees.retain(|tree| tree.is_dir());
     Ok(trees)
 }

@@ -6,6 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use crate::disk;
+
 /// The resolution of a directory's modification time: changes within this interval may get the same time.
 const SAME_TIME: Duration = Duration::from_millis(50);
 
@@ -34,8 +36,7 @@ impl Numbered {
             return Ok(vec![]);
         }
         let settled = changed.filter(|changed| changed.elapsed().is_ok_and(|ago| ago > SAME_TIME));
-        let paths = fs::read_dir(&self.folder)?.map(|entry| Ok(entry?.path()));
-        let mut new = paths.collect::<io::Result<Vec<PathBuf>>>()?;
+        let mut new = disk::list(&self.folder)?;
         new.retain(|path| path.extension() == self.extension && number(path) > self.newest);
         self.changed = settled;
         self.newest = self.newest.max(new.iter().filter_map(|path| number(path)).max());

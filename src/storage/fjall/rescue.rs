@@ -16,7 +16,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -264,9 +264,5 @@ impl Ranges for DamagedDatabase {
 
 /// Whether `key` is within a range that begins at `start`.
 fn reaches(key: &[u8], start: Bound<&[u8]>) -> bool {
-    match start {
-        Bound::Included(start) => key >= start,
-        Bound::Excluded(start) => key > start,
-        Bound::Unbounded => true,
-    }
+    RangeBounds::<[u8]>::contains(&(start, Bound::Unbounded), key)
 }

@@ -1,6 +1,7 @@
 //! Replaces the parts of a data directory by older versions of themselves.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};

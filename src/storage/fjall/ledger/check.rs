@@ -1,8 +1,8 @@
 //! Reads the ledger of a closed database, and compares the journals with it.
 
+use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::{fs, io};
 
 use ::fjall::SeqNo;
 use bytes::Buf;
@@ -12,7 +12,7 @@ use crate::fjall::manifest;
 use crate::fjall::versions::Versions;
 use crate::identity::Identity;
 use crate::progress::{Progress, Recorded, unseal};
-use crate::{StorageError, directory};
+use crate::{StorageError, directory, disk};
 
 /// The ledger of a closed database, and what the data directory around it records.
 pub(in crate::fjall) struct StoredLedgers {
@@ -25,12 +25,7 @@ pub(in crate::fjall) struct StoredLedgers {
 
 impl StoredLedgers {
     pub fn read(database: &Path) -> Result<StoredLedgers, StorageError> {
-        let path = database.join(FILE);
-        let own = match fs::read(&path) {
-            Ok(content) => Some(content),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(StorageError::io(&path, error)),
-        };
+        let own = disk::read_if_exists(&database.join(FILE))?;
         let has_marker = !matches!(database.join(MARKER).try_exists(), Ok(false));
         let mut stored = StoredLedgers { own, has_marker, copy: None, identity: None };
         if let Some(directory) = directory::containing(database) {

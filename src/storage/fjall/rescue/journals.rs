@@ -1,7 +1,6 @@
 //! The readable batches of the journals. Only their keys are kept in memory, and fjall limits the size of the journals.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::ops::{Bound, Range};
 use std::path::{Path, PathBuf};
 
@@ -17,8 +16,7 @@ use super::super::{cut, is_journal};
 use super::blocks::{LenientFile, decompress};
 use super::tables::Tables;
 use super::{Removals, directory_of, is_placeholder, space_of};
-use crate::Space;
-use crate::StorageError;
+use crate::{Space, StorageError, disk};
 
 /// The tags of a batch's header and of an item, and the size of that header (fjall 3.1, `journal/entry.rs`).
 const HEAD: u8 = 1;
@@ -61,8 +59,7 @@ pub(super) fn survey(
     was_clean: bool,
     damage: &mut Vec<String>,
 ) -> Result<Survey, StorageError> {
-    let listed = fs::read_dir(database).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let mut paths: Vec<PathBuf> = listed.map_err(|error| StorageError::io(database, error))?;
+    let mut paths = disk::list(database).map_err(|error| StorageError::io(database, error))?;
     paths.retain(|path| is_journal(path) && number(path).is_some() && path.is_file());
     paths.cold_sort_by_key(|path| number(path));
 

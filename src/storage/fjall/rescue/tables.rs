@@ -16,7 +16,7 @@ use lsm_tree::InternalValue;
 use super::super::manifest;
 use super::blocks::{DataBlocks, Found, is_bad_sector};
 use super::{Removals, Version, is_placeholder, reaches};
-use crate::StorageError;
+use crate::{StorageError, disk};
 
 /// The uncompressed size of a span. It grows with the tables, which limits the memory of their index.
 const SPAN_BYTES_MIN: u64 = 16 << 10;
@@ -251,8 +251,7 @@ impl Span {
 
 fn table_files(tree: &Path) -> Result<BTreeMap<u64, PathBuf>, StorageError> {
     let folder = tree.join("tables");
-    let listed = fs::read_dir(&folder).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let paths: Vec<PathBuf> = match listed {
+    let paths = match disk::list(&folder) {
         Ok(paths) => paths,
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(StorageError::io(&folder, error)),
         // The manifest names the tables that are missing then.
