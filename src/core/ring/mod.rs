@@ -94,25 +94,15 @@ impl Ring {
     /// Builds a new ring by initial placement. With fewer members than `replication`, each partition has one primary
     /// per member.
     pub fn new(epoch: Epoch, partitions: u32, replication: u8, members: Vec<Member>) -> Result<Ring, RingError> {
-        if !partitions.is_power_of_two() || partitions > PARTITIONS_MAX {
-            return Err(RingError::Partitions(partitions));
-        }
-        if members.iter().all(|m| m.weight == 0) {
-            return Err(RingError::NoMembers);
-        }
-        let members = sorted(replication, members)?;
+        let members = checked(partitions, replication, members)?;
         let slices = placement::place(partitions, replication, &members).into_iter().map(Slice::at_rest).collect();
         Ok(Ring { epoch, replication, members, slices })
     }
 
     /// Builds a ring from an existing assignment. `slices` holds indices into `members`.
     pub fn of(epoch: Epoch, replication: u8, members: Vec<Member>, slices: &[Slice<u16>]) -> Result<Ring, RingError> {
-        let partitions = slices.len() as u32;
-        if !partitions.is_power_of_two() || partitions > PARTITIONS_MAX {
-            return Err(RingError::Partitions(partitions));
-        }
         let stores: Vec<StoreId> = members.iter().map(|member| member.store).collect();
-        let members = sorted(replication, members)?;
+        let members = sorted(slices.len() as u32, replication, members)?;
         let place = |store: &StoreId| members.binary_search_by_key(store, |m| m.store).ok().map(|i| i as u16);
         let renamed = slices.iter().enumerate().map(|(p, slice)| {
             let slice = slice.rename(|&number| stores.get(number as usize).and_then(place));
@@ -216,8 +206,17 @@ impl Ring {
     }
 }
 
-/// Validates the members and sorts them by store.
-fn sorted(replication: u8, mut members: Vec<Member>) -> Result<Vec<Member>, RingError> {
+/// Like [`sorted`], for members that are to receive partitions.
+fn checked(partitions: u32, replication: u8, members: Vec<Member>) -> Result<Vec<Member>, RingError> {
+    let members = sorted(partitions, replication, members)?;
+    if members.iter().all(|m| m.weight == 0) { Err(RingError::NoMembers) } else { Ok(members) }
+}
+
+/// Validates the ring's parameters and sorts the members by store.
+fn sorted(partitions: u32, replication: u8, mut members: Vec<Member>) -> Result<Vec<Member>, RingError> {
+    if !partitions.is_power_of_two() || partitions > PARTITIONS_MAX {
+        return Err(RingError::Partitions(partitions));
+    }
     if replication == 0 {
         return Err(RingError::Replication);
     }

@@ -106,7 +106,7 @@ pub fn explain(
     owners: &[Vec<StoreId>],
 ) -> Result<Explanation, AssignError> {
     let partitions = u32::try_from(owners.len()).unwrap_or(u32::MAX);
-    let members = checked(partitions, replication, members)?;
+    let members = checked(partitions, replication, members.to_vec())?;
     let nothing = vec![Vec::new(); owners.len()];
     let previous = previous.unwrap_or(&nothing);
     if previous.len() != owners.len() {

@@ -37,8 +37,7 @@ use settle::settle;
 use super::super::id::{Partition, StoreId};
 use super::placement::place;
 use super::share::fair;
-use super::{Member, PARTITIONS_MAX, RingError};
-use crate::sort::ColdSort;
+use super::{Member, RingError, checked};
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AssignError {
@@ -61,7 +60,7 @@ pub fn assign(
     members: &[Member],
     previous: Option<&[Vec<StoreId>]>,
 ) -> Result<Vec<Vec<StoreId>>, AssignError> {
-    let members = checked(partitions, replication, members)?;
+    let members = checked(partitions, replication, members.to_vec())?;
     let Some(previous) = previous else {
         let stores = |owners: Vec<u16>| owners.into_iter().map(|i| members[i as usize].store).collect();
         return Ok(place(partitions, replication, &members).into_iter().map(stores).collect());
@@ -85,28 +84,6 @@ fn indices(owners: &[Vec<StoreId>], members: &[Member]) -> Vec<Vec<u16>> {
     let index = |store: &StoreId| members.binary_search_by_key(store, |m| m.store).ok().map(|i| i as u16);
     let distinct = |owners: &Vec<StoreId>| owners.iter().filter_map(index).collect::<BTreeSet<u16>>();
     owners.iter().map(|owners| distinct(owners).into_iter().collect()).collect()
-}
-
-/// Validates the ring parameters and sorts the members by store.
-fn checked(partitions: u32, replication: u8, members: &[Member]) -> Result<Vec<Member>, RingError> {
-    if !partitions.is_power_of_two() || partitions > PARTITIONS_MAX {
-        return Err(RingError::Partitions(partitions));
-    }
-    if replication == 0 {
-        return Err(RingError::Replication);
-    }
-    if members.iter().all(|m| m.weight == 0) {
-        return Err(RingError::NoMembers);
-    }
-    if members.len() > u16::MAX as usize {
-        return Err(RingError::TooManyMembers(members.len()));
-    }
-    let mut members = members.to_vec();
-    members.cold_sort_by_key(|m| m.store);
-    if let Some(twice) = members.windows(2).find(|pair| pair[0].store == pair[1].store) {
-        return Err(RingError::DuplicateStore(twice[0].store));
-    }
-    Ok(members)
 }
 
 #[cfg(test)]
