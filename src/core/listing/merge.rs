@@ -8,7 +8,7 @@ use crate::bucket::Conflict;
 use crate::collection::{is_marker, merge};
 use crate::version::{Object, Payload};
 
-/// One primary's keys of a bucket and partition, starting after the cursor.
+/// One primary's keys of a bucket and partition, starting after the cursor, or the merged keys of several.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OwnerPage {
     /// Sorted by name.
@@ -18,20 +18,11 @@ pub struct OwnerPage {
     pub end: Option<Bytes>,
 }
 
-/// The merged page.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Page {
-    /// Sorted by name, without duplicates.
-    pub entries: Vec<(Bytes, Object)>,
-    /// As in [`OwnerPage`].
-    pub end: Option<Bytes>,
-}
-
 /// Merges pages up to the earliest `end` among them, returning at most `keys_max` keys.
 ///
 /// Beyond that end, one primary's keys are unknown, so a key could appear in a stale version or be missed. Objects are
 /// merged as in a read, so a tombstone on one primary hides the deleted value on another.
-pub fn merge(pages: Vec<OwnerPage>, keys_max: usize, conflict: Conflict) -> Page {
+pub fn merge(pages: Vec<OwnerPage>, keys_max: usize, conflict: Conflict) -> OwnerPage {
     let mut end = pages.iter().filter_map(|page| page.end.clone()).min();
     let mut merged = BTreeMap::<Bytes, Object>::new();
     for (name, mut object) in pages.into_iter().flat_map(|page| page.entries) {
@@ -51,7 +42,7 @@ pub fn merge(pages: Vec<OwnerPage>, keys_max: usize, conflict: Conflict) -> Page
     if has_more {
         end = entries.last().map(|(name, _)| name.clone());
     }
-    Page { entries, end }
+    OwnerPage { entries, end }
 }
 
 /// The entries that have a value that is neither deleted nor expired at `now_ms`.

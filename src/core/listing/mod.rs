@@ -19,7 +19,7 @@ mod merge;
 
 pub use coverage::{Coverage, CoverageStep, Shortfall};
 pub use cursor::{BadCursor, Cursor};
-pub use merge::{OwnerPage, Page, live, merge, outline};
+pub use merge::{OwnerPage, live, merge, outline};
 
 /// Keys scanned per page, including deleted ones. Larger requests are clamped to this.
 pub const PAGE_KEYS_MAX: u32 = 1000;

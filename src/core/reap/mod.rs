@@ -77,4 +77,4 @@ mod tests;
 
 pub use grace::Grace;
 pub use question::{ReapAnswer, ReapQuestion, Removal, Standing, Stray, Vouched};
-pub use round::{Block, Candidate, Round, RoundStep};
+pub use round::{Block, Round, RoundStep};

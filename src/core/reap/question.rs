@@ -23,12 +23,12 @@ pub enum ReapQuestion {
     Remove(Vec<Removal>),
 }
 
-/// A key to purge or prune.
+/// A key to purge or prune, if all primaries agree.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Removal {
     /// The stored key.
     pub stored: Bytes,
-    /// The version that all primaries agreed on.
+    /// The version that all primaries must have.
     pub clock: Clock,
     /// Removes only idle context entries and the mark, keeping the siblings.
     pub prunes: bool,

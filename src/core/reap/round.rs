@@ -3,12 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::question::{ReapAnswer, ReapQuestion, Removal, Standing, Stray, Vouched};
 use crate::id::{Epoch, StoreId};
 use crate::mutant;
-use crate::version::Clock;
 
 /// Why a round cannot continue. The next round starts again from the first check.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -32,17 +29,6 @@ pub enum Block {
     InMotion,
     /// The ring changed during the round.
     RingChanged(Epoch),
-}
-
-/// A key that may be ready to purge or prune.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Candidate {
-    /// The stored key.
-    pub stored: Bytes,
-    /// The local version.
-    pub clock: Clock,
-    /// Only the context is to be pruned.
-    pub prunes: bool,
 }
 
 /// A round's next action. It stays the same until the round receives the required input.
@@ -81,7 +67,7 @@ enum Stage {
     },
     Fill,
     Owners {
-        page: Vec<Candidate>,
+        page: Vec<Removal>,
         /// For each candidate, whether all responses so far agree.
         agreed: Vec<bool>,
     },
@@ -134,7 +120,7 @@ impl Round {
     }
 
     /// Supplies the next page of candidates. An empty page ends the round.
-    pub fn fill(&mut self, candidates: Vec<Candidate>) {
+    pub fn fill(&mut self, candidates: Vec<Removal>) {
         if matches!(self.stage, Stage::Fill) {
             let agreed = vec![true; candidates.len()];
             self.enter(if candidates.is_empty() { Stage::Done } else { Stage::Owners { page: candidates, agreed } });
@@ -192,7 +178,7 @@ impl Round {
             Stage::LookAgain { lacking } => Stage::Rest(now + lacking),
             Stage::Owners { page, agreed } => {
                 let agreed = page.into_iter().zip(agreed).filter(|(_, agreed)| *agreed);
-                let removals: Vec<Removal> = agreed.map(|(key, _)| key.into_removal()).collect();
+                let removals: Vec<Removal> = agreed.map(|(key, _)| key).collect();
                 if removals.is_empty() { Stage::Fill } else { Stage::Remove(removals) }
             }
             Stage::Remove(_) => Stage::Fill,
@@ -208,12 +194,6 @@ impl Round {
             Stage::Rest(_) | Stage::Fill | Stage::Done => BTreeSet::new(),
         };
         self.stage = stage;
-    }
-}
-
-impl Candidate {
-    fn into_removal(self) -> Removal {
-        Removal { stored: self.stored, clock: self.clock, prunes: self.prunes }
     }
 }
 
@@ -236,7 +216,7 @@ fn rest(first: &BTreeMap<StoreId, Vouched>) -> Duration {
     first.values().map(|vouched| vouched.lasting).max().unwrap_or_default()
 }
 
-fn agrees(standing: Standing, key: &Candidate, needed: Duration) -> bool {
+fn agrees(standing: Standing, key: &Removal, needed: Duration) -> bool {
     match standing {
         Standing::Held(since) => since >= needed,
         // A primary that lacks a key with live siblings needs repair before the key is pruned.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::id::StoreId;
-use crate::reap::{Block, Candidate, ReapAnswer, ReapQuestion, Removal, Round, RoundStep, Standing, Stray, Vouched};
+use crate::reap::{Block, ReapAnswer, ReapQuestion, Removal, Round, RoundStep, Standing, Stray, Vouched};
 use crate::version::Clock;
 
 const OWNERS: [StoreId; 2] = [StoreId(0), StoreId(1)];
@@ -33,8 +33,8 @@ fn look(round: &mut Round, now: u64, how: impl Fn(StoreId) -> Vouched) -> Result
     Ok(())
 }
 
-fn candidates(count: u8) -> Vec<Candidate> {
-    let candidate = |i| Candidate { stored: Bytes::copy_from_slice(&[0, 0, i]), clock: Clock(i.into()), prunes: i > 1 };
+fn candidates(count: u8) -> Vec<Removal> {
+    let candidate = |i| Removal { stored: Bytes::copy_from_slice(&[0, 0, i]), clock: Clock(i.into()), prunes: i > 1 };
     (0..count).map(candidate).collect()
 }
 

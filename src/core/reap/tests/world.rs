@@ -11,9 +11,7 @@ use crate::bucket::{BlindWrite, Conflict};
 use crate::id::StoreId;
 use crate::limits::Limits;
 use crate::mutant;
-use crate::reap::{
-    Block, Candidate, Grace, ReapAnswer, ReapQuestion, Removal, Round, RoundStep, Standing, Stray, Vouched,
-};
+use crate::reap::{Block, Grace, ReapAnswer, ReapQuestion, Removal, Round, RoundStep, Standing, Stray, Vouched};
 use crate::version::mint::{Life, Time, Write};
 use crate::version::{Context, Dot, Object, Payload, Record, from_wall_us};
 
@@ -306,7 +304,7 @@ impl World {
             RoundStep::Fill => {
                 let record = self.stores[at].record.reaped.as_ref().filter(|_| !*is_filled);
                 let due = record.filter(|record| record.since_ms <= *until_ms);
-                let candidate = |record: &Record| Candidate {
+                let candidate = |record: &Record| Removal {
                     stored: KEY,
                     clock: record.object.clock(),
                     prunes: !record.object.fades(),

@@ -75,7 +75,7 @@ impl PageRequest {
         let merged = merge(pages, request.keys_max as usize, view.buckets.settings(&request.bucket).conflict);
         names.retain(|name| find(&merged.entries, name).is_some_and(|object| !object.is_deleted(now_ms)));
         if !names.is_empty() {
-            *stage = Stage::Lookup { values: OwnerPage { entries: merged.entries, end: merged.end }, names };
+            *stage = Stage::Lookup { values: merged, names };
             return None;
         }
         let partitions = view.ring.partitions();

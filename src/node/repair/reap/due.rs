@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::id::Partition;
-use kv_core::reap::{Candidate, queue};
+use kv_core::reap::{Removal, queue};
 use kv_core::version::Record;
 use kv_storage::{Engine, ScanPage, Space, StorageError};
 
@@ -20,7 +20,7 @@ const PRUNABLE_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(super) struct Page {
     /// Oldest first.
-    pub due: Vec<Candidate>,
+    pub due: Vec<Removal>,
     /// The keys of queue entries that no longer match their record.
     pub stale: Vec<Bytes>,
     /// The cursor for the next page, or `None` at the end.
@@ -47,7 +47,7 @@ pub(super) fn queued(
         let record = engine.get(Space::Objects, &entry.stored)?;
         let current = record.and_then(|record| queue::entry_of(&entry.stored, &record));
         if current.is_some_and(|current| (current.since_ms, current.clock) == (entry.since_ms, entry.clock)) {
-            page.due.push(Candidate { stored: entry.stored, clock: entry.clock, prunes: false });
+            page.due.push(Removal { stored: entry.stored, clock: entry.clock, prunes: false });
         } else {
             page.stale.push(key.clone());
         }
@@ -71,7 +71,7 @@ pub(super) fn is_any(engine: &dyn Engine, partition: Partition, until_ms: u64) -
 pub(super) struct Search {
     partition: u32,
     after: Option<Bytes>,
-    prunable: BTreeMap<Partition, Vec<Candidate>>,
+    prunable: BTreeMap<Partition, Vec<Removal>>,
     entries_most: usize,
     /// The stored keys that still have an expired value. The caller takes them after each step.
     pub expired: Vec<(Partition, Bytes)>,
@@ -151,10 +151,10 @@ impl Search {
         if object.fades() || since_ms > criteria.until_ms || object.idle_entries() < criteria.entries_min {
             return;
         }
-        self.add(partition, Candidate { stored: stored.clone(), clock: object.clock(), prunes: true });
+        self.add(partition, Removal { stored: stored.clone(), clock: object.clock(), prunes: true });
     }
 
-    fn add(&mut self, partition: Partition, candidate: Candidate) {
+    fn add(&mut self, partition: Partition, candidate: Removal) {
         let known = self.prunable.entry(partition).or_default();
         if known.len() < PRUNABLE_MAX && !known.contains(&candidate) {
             known.push(candidate);
@@ -166,7 +166,7 @@ impl Search {
     }
 
     /// Takes up to `limit` candidates. If they are not pruned, a later pass finds them again.
-    pub fn take(&mut self, partition: Partition, limit: usize) -> Vec<Candidate> {
+    pub fn take(&mut self, partition: Partition, limit: usize) -> Vec<Removal> {
         let Some(known) = self.prunable.get_mut(&partition) else { return vec![] };
         let taken = known.drain(..known.len().min(limit)).collect();
         if known.is_empty() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use kv_config::ReapConfig;
 use kv_core::id::{Partition, StoreId};
-use kv_core::reap::{Block, Candidate, ReapAnswer, ReapQuestion, RoundStep};
+use kv_core::reap::{Block, ReapAnswer, ReapQuestion, Removal, RoundStep};
 use kv_core::yielding::PAUSE;
 use kv_storage::{Batch, Engine, Space, StorageError};
 use kv_wire::message::{ReplicaError, ToCoordinator, ToReplica};
@@ -138,7 +138,7 @@ impl Reaper {
         }
     }
 
-    fn fill(&mut self, partition: Partition, candidates: Vec<Candidate>, ctx: &mut Context<Self>) {
+    fn fill(&mut self, partition: Partition, candidates: Vec<Removal>, ctx: &mut Context<Self>) {
         let Some(running) = self.rounds.get_mut(&partition) else { return };
         self.pace.spend(candidates.len() as u64);
         running.page_keys = candidates.len();
