@@ -66,10 +66,9 @@ impl TransferId {
 
 impl Checkpoint {
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        out.put_u8(FORMAT);
-        rmp_serde::encode::write(&mut (&mut out).writer(), self).expect("checkpoints serialize into memory");
-        out.freeze()
+        let mut out = vec![FORMAT];
+        msgpack::append(self, &mut out);
+        out.into()
     }
 
     /// Returns `None` for an unreadable checkpoint, in which case the transfer starts over.

@@ -1,17 +1,13 @@
 //! Joins the mergeable values of two objects.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use super::entry::{self, Effect, Entry};
 use super::header::{DataType, Element, Head, Header, body_of, is_mergeable};
 use super::{Stamp, Tracker, TtlWrite, find, is_whole, value_of};
 use crate::collection::page::Item;
-use crate::collection::patch::Attachments;
 use crate::collection::typed::{join_field, score_keys};
-use crate::collection::{self, Collection, Kind, MARKER, PageResult, PageSource, root};
-use crate::key::Key;
+use crate::collection::{self, Collection, Kind, MARKER, PageResult, root};
 use crate::mutant;
 use crate::version::{Context, Object, Payload, Sibling};
 
@@ -136,8 +132,7 @@ fn surviving_elements(ours: &Side, theirs: &Side) -> PageResult<Vec<Element>> {
 pub(super) fn elements(value: &Bytes, header: &Header) -> PageResult<Vec<Element>> {
     let mut elements = header.inline.clone();
     if !body_of(value)?.is_empty() {
-        let pages: Arc<dyn PageSource> = Arc::new(Attachments::of(value)?);
-        let collection = Collection::decode(value, || Some((pages, Key::bare(""))))?;
+        let collection = Collection::from_whole(value)?;
         let (kind, tracker) = (collection.kind(), Tracker::decode(value)?);
         collection.for_each_stored(0..collection.len(), |Item { key, value }| {
             let (data_type, key) = (DataType::Collection(kind), Bytes::copy_from_slice(key));
