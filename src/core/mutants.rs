@@ -377,48 +377,6 @@ mod active {
     }
 
     impl Mutant {
-        /// Rebalancing mutants, found by the full-node simulation with ring changes.
-        pub const MOVING: [Mutant; 10] = [
-            Mutant::SwitchBeforeProof,
-            Mutant::SwitchBeforeAcknowledged,
-            Mutant::RetireBeforeAcknowledged,
-            Mutant::SurvivorsChangePlace,
-            Mutant::WriteQuorumInNewSetOnly,
-            Mutant::AcknowledgeWithWritesInFlight,
-            Mutant::ReadFromNewOwnersEarly,
-            Mutant::DropBeforeDrained,
-            Mutant::LeaveBeforeEmpty,
-            Mutant::ReportArrivedEarly,
-        ];
-
-        /// Reaping mutants, found by the full-node simulation with deletes and a short grace period.
-        pub const REAPING: [Mutant; 3] =
-            [Mutant::ReapWithoutAskingAll, Mutant::ReapUnconditionally, Mutant::ReapBeforeGrace];
-        /// Expiry mutants, found by a simulation in which a clock jumps forward.
-        pub const EXPIRY: [Mutant; 1] = [Mutant::StripByOwnClock];
-        /// Anti-entropy mutants, found by a simulation in which diverged keys are never read.
-        pub const REPAIR: [Mutant; 1] = [Mutant::SkipLastLeaf];
-
-        /// Read-modify-write mutants, found by a simulation of counters.
-        pub const COUNTING: [Mutant; 2] = [Mutant::IgnoreOtherWrites, Mutant::IgnoreClaims];
-
-        /// Script and lock mutants, found by a simulation of Redis clients.
-        pub const PROGRAMS: [Mutant; 3] = [Mutant::KeepWhatFailed, Mutant::EditAgain, Mutant::JudgeByTheRead];
-
-        /// Mutants of writes without a context, found by a simulation that uses only such writes.
-        pub const PLAIN: [Mutant; 2] = [Mutant::StayOvertaken, Mutant::KeepOldCommands];
-
-        /// Access control mutants, found by a simulation that removes users.
-        pub const ACCESS: [Mutant; 3] =
-            [Mutant::JudgeAtLoginOnly, Mutant::AwaitOnlyLiveNodes, Mutant::ConfirmUsersUnsaved];
-
-        /// Mutants of collections, found by a simulation of Redis clients that use them.
-        pub const COLLECTIONS: [Mutant; 3] = [Mutant::PatchWrongBase, Mutant::LoseWakeUp, Mutant::DropMovedElement];
-
-        /// Mutants of mergeable values, found by a simulation of Redis clients on both sides of partitions.
-        pub const MERGING: [Mutant; 3] =
-            [Mutant::RemoveUnseenAdds, Mutant::RepeatIncrements, Mutant::ReviveRemovedElements];
-
         /// Whether this mutant is active on the current thread. A simulation runs on one thread.
         pub fn is_active(self) -> bool {
             ACTIVE.get() == Some(self)

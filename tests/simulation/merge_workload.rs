@@ -91,7 +91,7 @@ impl Plan {
         plan
     }
 
-    /// A run with only the faults that exercise one of [`Mutant::MERGING`].
+    /// A run with only the faults that exercise a mutant of mergeable values.
     pub fn merging_for(mutant: Mutant, seed: u64) -> Plan {
         let mut plan = Plan::merging_in_partitions(seed);
         if mutant == Mutant::RepeatIncrements {

@@ -89,6 +89,20 @@ const ARCHIVE: &[Mutant] = &[Mutant::HideArchiveGap, Mutant::ArchiveUncommittedB
 const RESHARDING: &[Mutant] =
     &[Mutant::SkipReshardTail, Mutant::RetryInChild, Mutant::SwapWithoutCheck, Mutant::ForgetNewerShards];
 
+/// The mutants of rebalancing.
+const MOVING: &[Mutant] = &[
+    Mutant::SwitchBeforeProof,
+    Mutant::SwitchBeforeAcknowledged,
+    Mutant::RetireBeforeAcknowledged,
+    Mutant::SurvivorsChangePlace,
+    Mutant::WriteQuorumInNewSetOnly,
+    Mutant::AcknowledgeWithWritesInFlight,
+    Mutant::ReadFromNewOwnersEarly,
+    Mutant::DropBeforeDrained,
+    Mutant::LeaveBeforeEmpty,
+    Mutant::ReportArrivedEarly,
+];
+
 fn is_explored(mutant: &Mutant) -> bool {
     [
         EXPLORED,
@@ -290,12 +304,14 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
             plan
         }
         _ if is_explored(&mutant) => Plan { has_lasting_faults: LASTING.contains(&mutant), ..Plan::explore(seed) },
-        _ if Mutant::MOVING.contains(&mutant) => moving_plan(mutant, seed),
+        _ if MOVING.contains(&mutant) => moving_plan(mutant, seed),
         Mutant::ReadAddedReplicaEarly | Mutant::IngestOverNewerWrite | Mutant::IngestActorMark => {
             moving_plan(mutant, seed)
         }
-        _ if Mutant::COLLECTIONS.contains(&mutant) => Plan::collections_for(mutant, seed),
-        _ if Mutant::MERGING.contains(&mutant) => Plan::merging_for(mutant, seed),
+        Mutant::PatchWrongBase | Mutant::LoseWakeUp | Mutant::DropMovedElement => Plan::collections_for(mutant, seed),
+        Mutant::RemoveUnseenAdds | Mutant::RepeatIncrements | Mutant::ReviveRemovedElements => {
+            Plan::merging_for(mutant, seed)
+        }
         Mutant::WriteOvertakesRead => Plan { has_slow_reads: true, ..Plan::of(seed) },
         Mutant::RebuildWithoutPush => Plan::rebuilding(seed),
         Mutant::CheckpointAheadOfData => Plan::of(seed),
@@ -323,21 +339,25 @@ fn plan(mutant: Mutant, seed: u64) -> Plan {
         | Mutant::RunForwardedTwice
         | Mutant::ReadByDeposedLeader
         | Mutant::CheckpointAheadOfLog => Plan::transaction_failovers(seed),
-        _ if Mutant::ACCESS.contains(&mutant) => locked_plan(mutant, seed),
+        Mutant::JudgeAtLoginOnly | Mutant::AwaitOnlyLiveNodes | Mutant::ConfirmUsersUnsaved => {
+            locked_plan(mutant, seed)
+        }
         Mutant::BackupIgnoresWritesInFlight => {
             Plan { restore_after: Some(Duration::from_millis(50)), repair_ms: Some(1000), ..restoring_plan(seed) }
         }
         Mutant::MergeOutdated => restoring_plan(seed),
         Mutant::KeepClockOffset => Plan::stepping_clocks(seed),
-        _ if Mutant::REAPING.contains(&mutant) => reaping_plan(mutant, seed),
-        _ if Mutant::EXPIRY.contains(&mutant) => Plan::expiring(seed),
-        _ if Mutant::COUNTING.contains(&mutant) => counting_plan(seed),
-        _ if Mutant::PROGRAMS.contains(&mutant) => {
+        Mutant::ReapWithoutAskingAll | Mutant::ReapUnconditionally | Mutant::ReapBeforeGrace => {
+            reaping_plan(mutant, seed)
+        }
+        Mutant::StripByOwnClock => Plan::expiring(seed),
+        Mutant::IgnoreOtherWrites | Mutant::IgnoreClaims => counting_plan(seed),
+        Mutant::KeepWhatFailed | Mutant::EditAgain | Mutant::JudgeByTheRead => {
             let mut plan = Plan::programs(seed);
             plan.habits.characters = &[Character::Program];
             plan
         }
-        _ if Mutant::PLAIN.contains(&mutant) => {
+        Mutant::StayOvertaken | Mutant::KeepOldCommands => {
             // The nodes neither follow nor correct clocks that are this far apart, so only the quorums order writes.
             let mut plan = Plan::plain(seed);
             plan.skew_max_ms = 600_000;
@@ -361,7 +381,7 @@ fn lease_plan(seed: u64, fault: LeaderFault) -> Plan {
 fn base_plan(mutant: Mutant, seed: u64) -> Plan {
     let mut plan = Plan::of(seed);
     // Anti-entropy would mask the injected bug.
-    plan.repair_ms = plan.repair_ms.filter(|_| Mutant::REPAIR.contains(&mutant));
+    plan.repair_ms = plan.repair_ms.filter(|_| mutant == Mutant::SkipLastLeaf);
     // Without contexts, a reused dot cannot be masked by a context that already covers it.
     let blindly = |plan: &mut Plan| plan.habits.characters = &[Character::Blind];
     match mutant {

@@ -39,7 +39,7 @@ impl Plan {
         plan
     }
 
-    /// A short run with only the keys and faults that exercise one of [`Mutant::COLLECTIONS`].
+    /// A short run with only the keys and faults that exercise a mutant of collections.
     pub fn collections_for(mutant: Mutant, seed: u64) -> Plan {
         let (nodes, faults, keys) = match mutant {
             // A replica misses some writes and then receives a patch.

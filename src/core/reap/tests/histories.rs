@@ -169,7 +169,8 @@ fn each_rule_is_needed() {
         Mutant::ReapBeforeGrace => fails(mutant, &super::bugs::reap_at_once),
         _ => histories(3000).any(|history| fails(mutant, &|| drop(run(&history)))),
     };
-    let missed: Vec<Mutant> = Mutant::REAPING.into_iter().filter(|mutant| !is_noticed(*mutant)).collect();
+    let mutants = [Mutant::ReapWithoutAskingAll, Mutant::ReapUnconditionally, Mutant::ReapBeforeGrace];
+    let missed: Vec<Mutant> = mutants.into_iter().filter(|mutant| !is_noticed(*mutant)).collect();
     std::panic::set_hook(hook);
     assert!(missed.is_empty(), "{missed:?} were not noticed");
 }
