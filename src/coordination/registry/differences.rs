@@ -36,10 +36,9 @@ pub fn differences(view: &View, config: &ClusterConfig) -> Vec<String> {
     for (name, ours) in &config.buckets {
         let theirs = kept.configured().get(name).unwrap_or(kept.settings(name.as_bytes()));
         for (property, configured, kept) in ours.differences(theirs) {
-            // These are usually set at run time, so a configuration without one does not contradict them.
-            let is_optional = matches!(property.name, "max_bytes" | "eviction" | "read_lease");
+            let is_left_open = property.is_set_at_run_time && !property.is_set(ours);
             // A node stores `resp_strict` instead.
-            if is_optional && !property.is_set(ours) || property.name == "resp_strict" || property.is_for_databases {
+            if is_left_open || property.name == "resp_strict" || property.is_for_databases {
                 continue;
             }
             compare(&mut messages, &format!("{} of bucket '{name}'", property.name), configured, kept);

@@ -50,6 +50,11 @@ impl Policies {
         if !values.is_empty() {
             self.0.insert(name.into(), values);
         }
+        debug_assert!(
+            (self.complete(name, BucketSettings::default()).differences(settings).into_iter())
+                .all(|(property, ..)| BasicProperties::include(property)),
+            "a stored property must parse to the value that was set"
+        );
     }
 
     /// Adds a bucket's policies to its basic properties. Skips those that only a later release understands.

@@ -16,6 +16,8 @@ pub struct Property {
     pub is_in_http: bool,
     /// Whether it describes all Redis databases, so that only the bucket `default` can have it.
     pub is_for_databases: bool,
+    /// Whether it is usually set at run time, so that a configuration without it does not contradict the cluster.
+    pub is_set_at_run_time: bool,
     pub(super) applies: Applies,
     pub(super) help: &'static [&'static str],
     pub(super) format: fn(&BucketSettings) -> String,

@@ -32,6 +32,7 @@ macro_rules! properties {
                 is_inherited: true,
                 is_in_http: true,
                 is_for_databases: false,
+                is_set_at_run_time: false,
                 applies: Always,
                 help: &[$($help),+],
                 format: |settings| settings.$name.format(),
@@ -88,11 +89,12 @@ properties! {
     leader_zone: ZoneName = None, since: 5, applies: WithTransactions, is_inherited: false;
     /// true lets the leader answer reads without a round trip. It assumes that the nodes' clocks advance at rates
     /// within 10% of each other, and adds up to 500 ms to a failover.
-    read_lease: bool = false, since: 7, applies: WithTransactions, is_inherited: false;
+    read_lease: bool = false, since: 7, applies: WithTransactions, is_inherited: false, is_set_at_run_time: true;
     /// A size of one copy of the keys and values, such as "100MiB", past which writes that add data fail.
-    max_bytes: ByteLimit = None, since: 5, is_inherited: false;
+    max_bytes: ByteLimit = None, since: 5, is_inherited: false, is_set_at_run_time: true;
     /// The keys that a full bucket deletes instead: "lru" (least recently used) or "ttl" (soonest to expire).
-    eviction: Eviction = Eviction::None, since: 5, applies: WithTransactions, is_inherited: false;
+    eviction: Eviction = Eviction::None,
+        since: 5, applies: WithTransactions, is_inherited: false, is_set_at_run_time: true;
     /// Set by `kv-cli import --follow` until its cut-over. Meanwhile Redis clients cannot write to the bucket.
     /// "none" stops that import and allows writes.
     importer: Option<ImporterId> = None, since: 6, is_inherited: false, is_in_http: false;

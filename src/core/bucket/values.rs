@@ -106,6 +106,7 @@ impl FromStr for Locality {
     }
 }
 
+/// The registry stores a value as JSON and reads it with `parse`, which must therefore accept that text.
 pub(super) trait PropertyValue: Sized {
     /// The valid values, quoted as in TOML.
     const EXPECTED: &str;

@@ -11,7 +11,6 @@ use kv_core::key::DEFAULT_BUCKET;
 use kv_core::recovery::Availability;
 use kv_core::request::Failure;
 use kv_wire::bucket::{BasicProperties, POLICIES_PATH};
-use kv_wire::handshake::PEER_VERSION_MIN;
 use kv_wire::tree::{BucketsReport, NodeStat, TreeAnswer, TreeFailure, TreeNode};
 
 use super::Gateway;
@@ -132,15 +131,16 @@ impl Gateway {
 
     /// A node of the previous release would ignore a property that it does not know.
     async fn check_supported(&self, settings: &BucketSettings) -> Result<(), TreeFailure> {
-        if let Some(new) =
-            PROPERTIES.iter().find(|property| property.since > PEER_VERSION_MIN && property.is_set(settings))
+        if let Some(new) = PROPERTIES.iter().filter(|property| property.is_set(settings)).max_by_key(|new| new.since)
+            && let Some(feature) = Feature::of(new.since)
             && let Some(redis) = self.redis.get().and_then(Weak::upgrade)
-            && redis.gate.await_decision(Feature::Version10).await != Some(true)
+            && redis.gate.await_decision(feature).await != Some(true)
         {
             let reason = format!(
-                "{}={} needs release 0.1.8 on every member; start, upgrade or remove the others, then set it again",
+                "{}={} needs release {} on every member; start, upgrade or remove the others, then set it again",
                 new.name,
-                new.get(settings)
+                new.get(settings),
+                env!("CARGO_PKG_VERSION")
             );
             return Err(TreeFailure::Invalid { reason });
         }
