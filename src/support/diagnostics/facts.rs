@@ -21,7 +21,7 @@ pub struct Facts {
     pub cluster: Option<ClusterReport>,
     /// According to the same node.
     pub recovery: Option<Vec<PendingStep>>,
-    /// Of the nodes that answer.
+    /// Of the nodes that answer. A scrape of the metrics has only its own node, and `kv-cli cluster status` none.
     pub statuses: Vec<StatusReport>,
     /// Likewise.
     pub stats: Vec<StatsReport>,

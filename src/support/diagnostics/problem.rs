@@ -21,7 +21,7 @@ pub enum Severity {
     Critical,
     /// The cluster works, but needs an operator.
     Warning,
-    /// Nothing is at risk.
+    /// It needs no immediate action.
     Notice,
 }
 

@@ -20,7 +20,7 @@ use crate::object::unexpected_answer;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Asked {
     AllNodes,
-    /// For the metrics. Every node is scraped, and a scrape must not wait for a node that does not answer.
+    /// For the metrics. Every node is scraped, so each counts only the faults in its own status and statistics.
     ThisNode,
 }
 
