@@ -23,6 +23,21 @@
 //! # fn main() {}
 //! ```
 //!
+//! # What to call
+//!
+//! | To | Call on [`Client`] | Result |
+//! |---|---|---|
+//! | read, write or delete a key | `get`, `put`, `delete` | [`Read`], [`Written`] |
+//! | do that for many keys | `multi_get`, `multi_put`, `multi_delete` | one result for each |
+//! | write under a condition | `update`, `put_if_absent`, `put_if_unchanged`, `delete_if_unchanged` | see each |
+//! | change a counter, set or map | `counter`, `set`, `map` | [`Counter`], [`Set`], [`Map`] |
+//! | list a bucket | `keys`, `entries` | [`Listing`] |
+//! | set a bucket's properties | `set_bucket` | |
+//!
+//! The `Any…`, `Typed…`, `…Contents` and `Stream…` types are only for [whole collections](#collections). Applications
+//! do not need the methods that serve `kv-cli`: `admin`, `backup`, `change`, `change_user`, `doors`, `inspect`,
+//! `inspect_any`, `merge`, `ring`, `tree`, `tree_through` and `users`.
+//!
 //! # Routing
 //!
 //! Awaiting a [`Get`], [`Put`] or [`Delete`] sends it to the key's preferred primary. If that node is down or slow, the

@@ -1,9 +1,11 @@
-//! KV is a Dynamo-style replicated key-value store. Any node serves any request, each request can set its own quorum,
-//! and concurrent writes that carry a causal context are kept as siblings.
+//! KV is a Redis-compatible, Dynamo-style replicated key-value store. Any node serves any request. With this crate's
+//! client, each request can set its own quorum, and concurrent writes that carry a causal context are kept as siblings.
 //!
 //! **Application authors: start with [`client`].** It needs only tokio; depend on this crate with
 //! `default-features = false, features = ["client"]`. With the default `server` feature, [`testing`] runs a whole
 //! cluster inside a test, and [`api::process`] runs a node inside your program, with a [`config`].
+//!
+//! The items that the manual shows are stable. Any release may change the others.
 //!
 // Without its feature a module does not exist, so its link points to the module list.
 #![cfg_attr(not(feature = "client"), doc = "[`client`]: #modules")]
@@ -32,5 +34,7 @@ pub mod api {
 /// The configuration of a node. `config/reference.toml` in the repository explains every key.
 #[cfg(feature = "server")]
 pub mod config {
-    pub use kv_config::{Config, ConfigError, EngineKind, Loader, Overrides, Settings, StartMode, SyncPolicy};
+    pub use kv_config::{
+        ClusterConfig, Config, ConfigError, EngineKind, Loader, NodeConfig, Overrides, Settings, StartMode, SyncPolicy,
+    };
 }
