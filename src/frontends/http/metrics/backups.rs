@@ -4,7 +4,8 @@ use std::fmt;
 
 use kv_diagnostics::Facts;
 use prometheus_client::encoding::DescriptorEncoder;
-use prometheus_client::metrics::MetricType;
+
+use super::encode::gauges;
 
 #[derive(Debug, Default)]
 pub struct PlaceMetrics {
@@ -30,33 +31,16 @@ impl PlaceMetrics {
     }
 
     pub fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        for (name, help, values) in [
-            (
-                "kv_backup_place_age_seconds",
-                "Age of the newest complete backup of a series, or of its first attempt, by place.",
-                &self.ages_s,
-            ),
-            (
-                "kv_backup_pruning_failed",
-                "Whether the last pruning of a series failed, by place.",
-                &self.pruning_failed,
-            ),
-            (
-                "kv_archive_age_seconds",
-                "Time since the end of an archive's recovery window, or since its first attempt, by place.",
-                &self.archive_ages_s,
-            ),
-            (
-                "kv_archive_window_seconds",
-                "Length of an archive's recovery window since its last gap, by place.",
-                &self.archive_windows_s,
-            ),
-        ] {
-            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for (place, value) in values {
-                family.encode_family(&[("place", place.as_str())])?.encode_gauge(&(*value as f64))?;
-            }
-        }
-        Ok(())
+        let mut by_place = |name: &str, help: &str, values: &[(String, u64)]| {
+            gauges(encoder, name, help, "place", values.iter().map(|(place, value)| (place, *value as f64)))
+        };
+        let help = "Age of the newest complete backup of a series, or of its first attempt, by place.";
+        by_place("kv_backup_place_age_seconds", help, &self.ages_s)?;
+        let help = "Whether the last pruning of a series failed, by place.";
+        by_place("kv_backup_pruning_failed", help, &self.pruning_failed)?;
+        let help = "Time since the end of an archive's recovery window, or since its first attempt, by place.";
+        by_place("kv_archive_age_seconds", help, &self.archive_ages_s)?;
+        let help = "Length of an archive's recovery window since its last gap, by place.";
+        by_place("kv_archive_window_seconds", help, &self.archive_windows_s)
     }
 }

@@ -2,16 +2,18 @@
 
 use std::fmt;
 
+use kv_core::impairment::Cause;
 use kv_core::request::Kind;
 use kv_diagnostics::Severity;
 use kv_node::stats::{Counter, Distribution, Gauge, Latency, Outcome, Size};
 use kv_wire::group::GroupReport;
-use kv_wire::report::{HintReport, ZoneLink};
+use kv_wire::report::HintReport;
 use kv_wire::workload::Api;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
+use super::encode::{counter, counters, gauge, gauges};
 use super::gauges::GAUGES;
 use super::snapshot::Snapshot;
 use crate::target::escape;
@@ -80,35 +82,38 @@ impl Snapshot {
     }
 
     fn problems(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let count = |severity| self.problems.iter().filter(|problem| problem.severity == severity).count();
+        let counts = Severity::ALL.map(|severity| (severity.name(), count(severity) as f64));
         let help = "Problems of this node, and those of the cluster that it sees.";
-        let mut family = encoder.encode_descriptor("kv_problems", help, None, MetricType::Gauge)?;
-        for severity in Severity::ALL {
-            let count = self.problems.iter().filter(|problem| problem.severity == severity).count();
-            encode_gauge(family.encode_family(&[("severity", severity.name())])?, count as f64)?;
-        }
-        Ok(())
+        gauges(encoder, "kv_problems", help, "severity", counts)
+    }
+
+    /// The metrics of a node that is slow or cordoned, or has a bad link.
+    fn impairment(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let own = &self.impairment;
+        let is_slow = |cause| own.slow.is_some_and(|slowness| slowness.cause == cause);
+        let causes = Cause::ALL.map(|cause| (cause.name(), f64::from(is_slow(cause))));
+        gauges(encoder, "kv_slow", "Whether this node is marked as slow, by cause.", "cause", causes)?;
+        let help = "Set for each peer to which this node's link is cut or slow, although other nodes reach both.";
+        gauges(encoder, "kv_bad_link", help, "peer", own.bad_links.iter().map(|peer| (peer.0, 1.0)))?;
+        gauge(encoder, "kv_cordoned", "Whether this node is cordoned.", own.cordoned.into())
     }
 
     fn connections(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let (connections, help) = (&self.stats.workload.connections, "Open client connections, by API.");
-        let mut family = encoder.encode_descriptor("kv_client_connections", help, None, MetricType::Gauge)?;
-        for api in Api::ALL {
-            encode_gauge(family.encode_family(&[("api", api.name())])?, connections.open(api) as f64)?;
-        }
+        let connections = &self.stats.workload.connections;
+        let open = Api::ALL.map(|api| (api.name(), connections.open(api) as f64));
+        gauges(encoder, "kv_client_connections", "Open client connections, by API.", "api", open)?;
+        let refused = Api::ALL.map(|api| (api.name(), connections.refused(api)));
         let help = "Connections refused at limits.connections_max, by API.";
-        let mut family = encoder.encode_descriptor("kv_refused_connections", help, None, MetricType::Counter)?;
-        for api in Api::ALL {
-            let count = connections.refused(api);
-            family.encode_family(&[("api", api.name())])?.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
-        }
-        Ok(())
+        counters(encoder, "kv_refused_connections", help, "api", refused)
     }
 
     /// The metrics with a `bucket` label, which is percent-encoded.
     fn by_bucket(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let known = self.groups.iter().map(|group| (group, group.leader.is_some().into())).collect();
-        let led = |value: fn(&GroupReport) -> u64| -> Vec<(&GroupReport, u64)> {
-            self.groups.iter().filter(|group| group.leader.is_some()).map(|group| (group, value(group))).collect()
+        let bucket = |group: &GroupReport| escape(group.bucket.as_bytes());
+        let known = self.groups.iter().map(|group| (bucket(group), group.leader.is_some().into())).collect();
+        let led = |value: fn(&GroupReport) -> u64| -> Vec<(String, u64)> {
+            self.groups.iter().filter(|group| group.leader.is_some()).map(|it| (bucket(it), value(it))).collect()
         };
         for (name, help, values) in [
             ("leader_known", "Whether a transactional bucket has a leader that this node reaches.", known),
@@ -120,173 +125,102 @@ impl Snapshot {
             ("bytes", "Size of a transactional bucket's keys and values.", led(|group| group.bytes)),
             ("log_bytes", "Size of the leader's Raft log.", led(|group| group.log_bytes)),
         ] {
-            let name = format!("kv_transactional_{name}");
-            let mut family = encoder.encode_descriptor(&name, help, None, MetricType::Gauge)?;
-            for (group, value) in values {
-                encode_gauge(family.encode_family(&[("bucket", escape(group.bucket.as_bytes()))])?, value as f64)?;
-            }
+            let values = values.iter().map(|(bucket, value)| (bucket, *value as f64));
+            gauges(encoder, &format!("kv_transactional_{name}"), help, "bucket", values)?;
         }
         let help = "Keys that a transactional bucket has evicted since it was created.";
-        let mut family = encoder.encode_descriptor("kv_transactional_evicted_keys", help, None, MetricType::Counter)?;
-        for (group, count) in led(|group| group.evicted) {
-            let labels = [("bucket", escape(group.bucket.as_bytes()))];
-            family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
-        }
+        counters(encoder, "kv_transactional_evicted_keys", help, "bucket", led(|group| group.evicted))?;
         let help = "Size of a bucket that cannot evict keys, relative to its max_bytes. Above 1 it refuses writes.";
-        let mut family = encoder.encode_descriptor("kv_bucket_fill_ratio", help, None, MetricType::Gauge)?;
-        for (bucket, ratio) in &self.fill_ratios {
-            encode_gauge(family.encode_family(&[("bucket", escape(bucket))])?, *ratio)?;
-        }
+        let ratios = self.fill_ratios.iter().map(|(bucket, ratio)| (escape(bucket), *ratio));
+        gauges(encoder, "kv_bucket_fill_ratio", help, "bucket", ratios)?;
         let help = "Transactions that used several hash slots, which a bucket with several shards would refuse. \
                     Every replica reports the count of the whole bucket.";
-        let mut family = encoder.encode_descriptor("kv_cross_slot_transactions", help, None, MetricType::Counter)?;
-        for (bucket, count) in &self.cross_slot {
-            let labels = [("bucket", escape(bucket.as_bytes()))];
-            family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(count, None)?;
-        }
+        let counts = self.cross_slot.iter().map(|(bucket, count)| (escape(bucket.as_bytes()), *count));
+        counters(encoder, "kv_cross_slot_transactions", help, "bucket", counts)?;
         let help = "Transactions over several keys of an ordinary bucket, which are atomic only per key.";
-        let mut family = encoder.encode_descriptor("kv_non_atomic_transactions", help, None, MetricType::Counter)?;
-        for (bucket, count) in &self.non_atomic {
-            family.encode_family(&[("bucket", escape(bucket))])?.encode_counter::<NoLabelSet, _, u64>(count, None)?;
-        }
+        let counts = self.non_atomic.iter().map(|(bucket, count)| (escape(bucket), *count));
+        counters(encoder, "kv_non_atomic_transactions", help, "bucket", counts)?;
         self.encode_search(encoder)
     }
 
     fn encode_search(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
         let usage = &self.search;
-        for (name, help, count) in [
-            ("kv_searches", "Queries of an index that this node has run, once for each shard.", usage.searches),
-            (
-                "kv_long_searches",
-                "Queries of an index that were long enough to run on a snapshot.",
-                usage.long_searches,
-            ),
-            (
-                "kv_searches_at_limit",
-                "Queries of an index that exceeded their time or memory.",
-                usage.searches_at_limit,
-            ),
-        ] {
-            let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            metric.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
-        }
-        for (name, help, value) in [
-            ("kv_index_tasks", "Pending builds, updates and splits in this node's search indexes.", usage.index_tasks),
-            ("kv_vector_cache_bytes", "Memory of the cached vectors, codes and centroids.", usage.vector_cache_bytes),
-        ] {
-            encode_gauge(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?, value as f64)?;
-        }
-        Ok(())
+        let help = "Queries of an index that this node has run, once for each shard.";
+        counter(encoder, "kv_searches", help, usage.searches)?;
+        let help = "Queries of an index that were long enough to run on a snapshot.";
+        counter(encoder, "kv_long_searches", help, usage.long_searches)?;
+        let help = "Queries of an index that exceeded their time or memory.";
+        counter(encoder, "kv_searches_at_limit", help, usage.searches_at_limit)?;
+        let help = "Pending builds, updates and splits in this node's search indexes.";
+        gauge(encoder, "kv_index_tasks", help, usage.index_tasks as f64)?;
+        let help = "Memory of the cached vectors, codes and centroids.";
+        gauge(encoder, "kv_vector_cache_bytes", help, usage.vector_cache_bytes as f64)
     }
 
     /// The gauges with a `zone` label, which is percent-encoded.
     fn by_zone(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let zones = |value: fn(&ZoneLink) -> Option<f64>| -> Vec<(String, f64)> {
-            self.zones.iter().filter_map(|link| Some((escape(link.zone.as_bytes()), value(link)?))).collect()
-        };
-        for (name, help, values) in [
-            (
-                "kv_zone_reachable",
-                "Whether this node reaches a node of another zone.",
-                zones(|link| Some(link.round_trip_us.is_some().into())),
-            ),
-            (
-                "kv_zone_round_trip_seconds",
-                "Round trip to another zone, while it is reachable.",
-                zones(|link| Some(link.round_trip_us? as f64 / 1e6)),
-            ),
-            (
-                "kv_zone_replication_lag_seconds",
-                "Age of this node's oldest write that another zone has not acknowledged.",
-                zones(|link| Some(link.lag_ms as f64 / 1e3)),
-            ),
-        ] {
-            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for (zone, value) in values {
-                family.encode_family(&[("zone", zone)])?.encode_gauge(&value)?;
-            }
-        }
-        Ok(())
+        let links = || self.zones.iter().map(|link| (escape(link.zone.as_bytes()), link));
+        let reachable = links().map(|(zone, link)| (zone, f64::from(link.round_trip_us.is_some())));
+        gauges(encoder, "kv_zone_reachable", "Whether this node reaches a node of another zone.", "zone", reachable)?;
+        let help = "Round trip to another zone, while it is reachable.";
+        let round_trips = links().filter_map(|(zone, link)| Some((zone, link.round_trip_us? as f64 / 1e6)));
+        gauges(encoder, "kv_zone_round_trip_seconds", help, "zone", round_trips)?;
+        let help = "Age of this node's oldest write that another zone has not acknowledged.";
+        let lags = links().map(|(zone, link)| (zone, link.lag_ms as f64 / 1e3));
+        gauges(encoder, "kv_zone_replication_lag_seconds", help, "zone", lags)
     }
 
     /// The gauges with a `node` label.
     fn by_node(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let peers = |value: fn(bool) -> f64| -> Vec<(String, f64)> {
-            self.status.peers.iter().map(|peer| (peer.node.to_string(), value(peer.up))).collect()
+        let links = self.status.peers.iter().map(|peer| (peer.node.to_string(), f64::from(peer.up)));
+        gauges(encoder, "kv_link_up", "Whether the link to another node is up.", "node", links)?;
+        let hints = |value: fn(&HintReport) -> u64| {
+            self.hints.targets.iter().map(move |hint| (hint.node.to_string(), value(hint) as f64))
         };
-        let hints = |value: fn(&HintReport) -> u64| -> Vec<(String, f64)> {
-            self.hints.targets.iter().map(|hint| (hint.node.to_string(), value(hint) as f64)).collect()
-        };
-        let clocks = self.clocks.iter().map(|(node, ahead_ms)| (node.to_string(), *ahead_ms as f64 / 1e3)).collect();
-        for (name, help, values) in [
-            ("kv_link_up", "Whether the link to another node is up.", peers(|up| up.into())),
-            ("kv_hints", "Hinted keys stored for another node.", hints(|hint| hint.keys)),
-            ("kv_hint_bytes", "Size of the hints stored for another node.", hints(|hint| hint.bytes)),
-            ("kv_hint_oldest_seconds", "Age of the oldest hint for another node.", hints(|hint| hint.oldest_s)),
-            (
-                "kv_clock_ahead_seconds",
-                "Offset of a node's clock from most nodes' clocks; negative if it is behind.",
-                clocks,
-            ),
-        ] {
-            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for (node, value) in values {
-                family.encode_family(&[("node", node)])?.encode_gauge(&value)?;
-            }
-        }
-        Ok(())
+        gauges(encoder, "kv_hints", "Hinted keys stored for another node.", "node", hints(|hint| hint.keys))?;
+        let help = "Size of the hints stored for another node.";
+        gauges(encoder, "kv_hint_bytes", help, "node", hints(|hint| hint.bytes))?;
+        let help = "Age of the oldest hint for another node.";
+        gauges(encoder, "kv_hint_oldest_seconds", help, "node", hints(|hint| hint.oldest_s))?;
+        let help = "Offset of a node's clock from most nodes' clocks; negative if it is behind.";
+        let clocks = self.clocks.iter().map(|(node, ahead_ms)| (node.to_string(), *ahead_ms as f64 / 1e3));
+        gauges(encoder, "kv_clock_ahead_seconds", help, "node", clocks)
     }
 }
 
 impl Collector for Snapshot {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
+        let encoder = &mut encoder;
         let mut info = encoder.encode_descriptor("kv_build", "Version of kv-server.", None, MetricType::Info)?;
         info.encode_info(&[("version", &self.status.version)])?;
-        for counter in Counter::ALL {
-            let name = format!("kv_{}", counter.name());
-            let mut metric = encoder.encode_descriptor(&name, counter.help(), None, MetricType::Counter)?;
-            metric.encode_counter::<NoLabelSet, _, u64>(&self.stats.counted(*counter), None)?;
+        for kind in Counter::ALL {
+            counter(encoder, &format!("kv_{}", kind.name()), kind.help(), self.stats.counted(*kind))?;
         }
         let (hits, misses) = self.stats.hits_and_misses();
-        for (name, help, count) in [
-            ("kv_keyspace_hits", "Reads coordinated by this node that found a value.", hits),
-            ("kv_keyspace_misses", "Reads coordinated by this node that found no value.", misses),
-            (
-                "kv_failed_requests",
-                "Requests of this node's clients that failed because of a fault or overload.",
-                self.stats.traffic.report().errors,
-            ),
-            (
-                "kv_snapshot_sent_bytes",
-                "Bytes of transactional buckets sent to new or outdated replicas.",
-                self.stats.copying.snapshot_bytes_sent(),
-            ),
-        ] {
-            let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            metric.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
+        counter(encoder, "kv_keyspace_hits", "Reads coordinated by this node that found a value.", hits)?;
+        counter(encoder, "kv_keyspace_misses", "Reads coordinated by this node that found no value.", misses)?;
+        let help = "Requests of this node's clients that failed because of a fault or overload.";
+        counter(encoder, "kv_failed_requests", help, self.stats.traffic.report().errors)?;
+        let help = "Bytes of transactional buckets sent to new or outdated replicas.";
+        counter(encoder, "kv_snapshot_sent_bytes", help, self.stats.copying.snapshot_bytes_sent())?;
+        for kind in Gauge::ALL {
+            gauge(encoder, &format!("kv_{}", kind.name()), kind.help(), self.stats.gauge(*kind) as f64)?;
         }
-        for gauge in Gauge::ALL {
-            let name = format!("kv_{}", gauge.name());
-            encode_gauge(
-                encoder.encode_descriptor(&name, gauge.help(), None, MetricType::Gauge)?,
-                self.stats.gauge(*gauge) as f64,
-            )?;
-        }
-        for gauge in &GAUGES {
-            if let Some(value) = (gauge.value)(self) {
-                encode_gauge(encoder.encode_descriptor(gauge.name, gauge.help, None, MetricType::Gauge)?, value)?;
+        for derived in &GAUGES {
+            if let Some(value) = (derived.value)(self) {
+                gauge(encoder, derived.name, derived.help, value)?;
             }
         }
-        self.problems(&mut encoder)?;
-        self.by_node(&mut encoder)?;
-        super::impairment::encode(&self.impairment, &mut encoder)?;
-        self.connections(&mut encoder)?;
-        self.by_zone(&mut encoder)?;
-        self.by_bucket(&mut encoder)?;
-        self.backup_places.encode(&mut encoder)?;
-        self.requests(&mut encoder)?;
-        self.latencies(&mut encoder)?;
-        self.sizes(&mut encoder)
+        self.problems(encoder)?;
+        self.by_node(encoder)?;
+        self.impairment(encoder)?;
+        self.connections(encoder)?;
+        self.by_zone(encoder)?;
+        self.by_bucket(encoder)?;
+        self.backup_places.encode(encoder)?;
+        self.requests(encoder)?;
+        self.latencies(encoder)?;
+        self.sizes(encoder)
     }
 }
 
@@ -295,8 +229,4 @@ fn histogram(mut metric: MetricEncoder, distribution: &Distribution, bounds: &[u
     let bounds = bounds.iter().map(|bound| if *bound == u64::MAX { f64::INFINITY } else { *bound as f64 * unit });
     let buckets: Vec<(f64, u64)> = bounds.zip(distribution.between.iter().copied()).collect();
     metric.encode_histogram::<NoLabelSet>(distribution.sum * unit, distribution.count, &buckets, None)
-}
-
-fn encode_gauge(mut metric: MetricEncoder, value: f64) -> fmt::Result {
-    metric.encode_gauge(&value)
 }

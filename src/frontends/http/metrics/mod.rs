@@ -6,8 +6,8 @@
 
 mod backups;
 mod collector;
+mod encode;
 mod gauges;
-mod impairment;
 mod snapshot;
 
 use actix_web::http::header::{HeaderMap, Quality};
