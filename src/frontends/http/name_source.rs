@@ -10,7 +10,7 @@ use kv_core::request::Failure;
 use kv_node::NodeHandle;
 use kv_node::clients::access::Caller;
 use kv_node::runtime::env::Moment;
-use kv_wire::list::ListRequest;
+use kv_wire::list::{ListPage, ListRequest};
 
 use super::backend::Backend;
 use super::error::HttpResult;
@@ -37,19 +37,25 @@ pub struct Keys {
 
 impl Keys {
     pub fn new(backend: web::Data<Backend>, caller: Caller, bucket: Bytes, until: Option<Moment>) -> Keys {
-        Keys { backend, caller, request: request(bucket, PAGE_KEYS_MAX), until, ended: false }
+        let request =
+            ListRequest { bucket, prefix: Bytes::new(), cursor: None, keys_max: PAGE_KEYS_MAX, values: false };
+        Keys { backend, caller, request, until, ended: false }
     }
-}
 
-impl NameSource for Keys {
-    async fn next_page(&mut self) -> HttpResult<Option<Vec<Bytes>>> {
+    async fn fetch(&mut self) -> HttpResult<Option<ListPage>> {
         if self.ended {
             return Ok(None);
         }
         let page = self.backend.list(&self.caller, &self.request, self.until).await?;
         self.ended = page.next.is_none();
-        self.request.cursor = page.next;
-        Ok(Some(page.keys.into_iter().map(|key| key.name).collect()))
+        self.request.cursor = page.next.clone();
+        Ok(Some(page))
+    }
+}
+
+impl NameSource for Keys {
+    async fn next_page(&mut self) -> HttpResult<Option<Vec<Bytes>>> {
+        Ok(self.fetch().await?.map(|page| page.keys.into_iter().map(|key| key.name).collect()))
     }
 }
 
@@ -58,57 +64,43 @@ impl NameSource for Keys {
 /// A bucket's keys are contiguous within a partition, so the listing samples a few and then skips to the next bucket.
 /// It costs one page per bucket and partition, regardless of the number of keys.
 pub struct BucketNames {
-    backend: web::Data<Backend>,
-    caller: Caller,
+    /// The keys of all buckets.
+    samples: Keys,
     /// `None` lists the buckets of all types, by the names that the other APIs use.
     kind: Option<Bytes>,
-    request: ListRequest,
-    until: Option<Moment>,
     seen: BTreeSet<Bytes>,
-    ended: bool,
 }
 
 impl BucketNames {
     pub fn new(backend: web::Data<Backend>, caller: Caller, kind: Option<Bytes>, until: Option<Moment>) -> BucketNames {
-        BucketNames {
-            backend,
-            caller,
-            kind,
-            request: request(Bytes::new(), SAMPLE),
-            until,
-            seen: BTreeSet::new(),
-            ended: false,
-        }
+        let mut samples = Keys::new(backend, caller, Bytes::new(), until);
+        samples.request.keys_max = SAMPLE;
+        BucketNames { samples, kind, seen: BTreeSet::new() }
     }
 }
 
 impl NameSource for BucketNames {
     async fn next_page(&mut self) -> HttpResult<Option<Vec<Bytes>>> {
-        if self.ended {
-            return Ok(None);
-        }
-        let page = self.backend.list(&self.caller, &self.request, self.until).await?;
+        let is_first = self.samples.request.cursor.is_none();
+        let Some(page) = self.samples.fetch().await? else { return Ok(None) };
+        let Keys { backend, caller, request, .. } = &mut self.samples;
         let mut buckets = Vec::from_iter(page.keys.iter().map(|key| bucket_prefix(&key.name).slice(2..)));
-        if self.request.cursor.is_none() {
+        if is_first {
             // The pages omit transactional buckets. One without a leader may have keys.
-            let groups = self.backend.with_node(NodeHandle::clone)?.group_reports().await.into_iter();
+            let groups = backend.with_node(NodeHandle::clone)?.group_reports().await.into_iter();
             buckets.extend(groups.filter(|it| it.keys > 0 || it.leader.is_none()).map(|it| Bytes::from(it.bucket)));
         }
-        let decode =
-            |next: Bytes| Cursor::decode(&next, page.partitions).map_err(|bad| Failure::Invalid(bad.to_string()));
-        let mut next = page.next.map(decode).transpose()?;
         // Skip the rest of the last bucket in this partition.
-        if let (Some(Cursor { after: Some(after), .. }), Some(last)) = (&mut next, page.keys.last()) {
-            let prefix_end = prefix_end(bucket_prefix(&last.name));
-            *after = prefix_end.max(after.clone());
+        if let (Some(next), Some(last)) = (&page.next, page.keys.last()) {
+            let mut next = Cursor::decode(next, page.partitions).map_err(|bad| Failure::Invalid(bad.to_string()))?;
+            next.after = next.after.map(|after| after.max(prefix_end(bucket_prefix(&last.name))));
+            request.cursor = Some(next.encode());
         }
-        self.ended = next.is_none();
-        self.request.cursor = next.map(|next| next.encode());
         let mut found = vec![];
         for bucket in buckets {
             let (kind, name) = type_and_name(&bucket);
             let is_listed = self.kind.as_ref().is_none_or(|listed| kind == *listed);
-            if is_listed && !self.seen.contains(&bucket) && self.caller.could(Need::Listing(&bucket, &[])) {
+            if is_listed && !self.seen.contains(&bucket) && caller.could(Need::Listing(&bucket, &[])) {
                 found.push(if self.kind.is_some() { bucket.slice_ref(name) } else { bucket.clone() });
                 self.seen.insert(bucket);
             }
@@ -119,10 +111,6 @@ impl NameSource for BucketNames {
         }
         Ok(Some(found))
     }
-}
-
-fn request(bucket: Bytes, keys_max: u32) -> ListRequest {
-    ListRequest { bucket, prefix: Bytes::new(), cursor: None, keys_max, values: false }
 }
 
 /// The start of a stored key: its bucket's two-byte length and name.

@@ -42,31 +42,24 @@ const ALWAYS: [u16; 5] = [400, 401, 403, 413, 503];
 
 pub fn document() -> Value {
     let mut paths = Map::new();
-    paths.insert("/".into(), json!({ "get": operation("List the resources", &[], &[200]) }));
-    paths.insert("/ping".into(), json!({ "get": operation("Check that the HTTP server responds", &[], &[200]) }));
-    paths.insert("/stats".into(), json!({ "get": operation("Get the node's statistics", &[], &[200]) }));
-    paths.insert("/metrics".into(), json!({ "get": operation("Get metrics in the Prometheus format", &[], &[200]) }));
-    paths.insert(
-        "/health/live".into(),
-        json!({ "get": operation("Liveness probe: no event loop or request is stuck", &[], &[200]) }),
-    );
-    paths.insert(
-        "/health/ready".into(),
-        json!({ "get": operation("Readiness probe: the node can serve requests", &[], &[200]) }),
-    );
-    paths.insert(
-        "/health/cluster".into(),
-        json!({ "get": operation("Probe for rolling restarts: all primaries are healthy", &[], &[200]) }),
-    );
-    paths.insert("/openapi.json".into(), json!({ "get": operation("Get this OpenAPI document", &[], &[200]) }));
+    for (path, summary) in [
+        ("/", "List the resources"),
+        ("/ping", "Check that the HTTP server responds"),
+        ("/stats", "Get the node's statistics"),
+        ("/metrics", "Get metrics in the Prometheus format"),
+        ("/health/live", "Liveness probe: no event loop or request is stuck"),
+        ("/health/ready", "Readiness probe: the node can serve requests"),
+        ("/health/cluster", "Probe for rolling restarts: all primaries are healthy"),
+        ("/openapi.json", "Get this OpenAPI document"),
+    ] {
+        paths.insert(path.into(), json!({ "get": operation(summary, &[], &[200]) }));
+    }
+    let buckets = json!({ "get": operation("List the buckets", &["buckets", "timeout"], &[200]) });
     for (types, of_path) in TYPES {
         let path = |rest: &str| format!("{types}/buckets{rest}");
         let in_bucket = [of_path, &["bucket"]].concat();
         let in_key = [&in_bucket[..], &["key"]].concat();
-        paths.insert(
-            path(""),
-            with(of_path, json!({ "get": operation("List the buckets", &["buckets", "timeout"], &[200]) })),
-        );
+        paths.insert(path(""), with(of_path, buckets.clone()));
         paths.insert(path("/{bucket}/props"), with(&in_bucket, properties()));
         paths.insert(path("/{bucket}/keys"), with(&in_bucket, keys()));
         paths.insert(path("/{bucket}/keys/{key}"), with(&in_key, object()));
@@ -86,7 +79,7 @@ pub fn document() -> Value {
     set_type["summary"] = "Set a bucket type's datatype".into();
     paths.insert("/types/{type}/props".into(), with(&["type"], json!({ "get": of_type, "put": set_type })));
     // The legacy paths.
-    paths.insert("/riak".into(), json!({ "get": operation("List the buckets", &["buckets", "timeout"], &[200]) }));
+    paths.insert("/riak".into(), buckets);
     let mut bucket = keys();
     bucket["put"] = properties()["put"].clone();
     paths.insert("/riak/{bucket}".into(), with(&["bucket"], bucket));

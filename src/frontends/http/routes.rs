@@ -18,7 +18,7 @@ use super::object::{ObjectRequest, no_content};
 use super::parameters::Parameters;
 use super::resources::resources;
 use super::stats::stats;
-use super::target::Target;
+use super::target::{Form, Target};
 use super::{auth, console, health, host, openapi, properties};
 use crate::auth::Authenticated;
 
@@ -112,15 +112,10 @@ async fn serve_target(
         (Target::Type(name), _) => {
             Ok(HttpResponse::Ok().json(json!({ "props": properties::get_type(&backend, &caller, &name).await? })))
         }
-        (Target::Keys(bucket), _) => match Style::of(parameters.keys.as_deref()) {
-            Some(style) => {
-                listing::send(style, Map::new(), "keys", Keys::new(backend.clone(), caller, bucket, until)).await
-            }
-            None => Ok(HttpResponse::Ok().json(Map::new())),
-        },
-        (Target::Bucket(bucket), _) => {
+        (Target::Keys(bucket) | Target::Bucket(bucket), _) => {
             let mut extra = Map::new();
-            if parameters.props.as_deref() != Some("false") {
+            // The legacy path of a bucket also returns its properties.
+            if form == Form::Old && parameters.props.as_deref() != Some("false") {
                 extra.insert("props".into(), properties::get(&backend, &caller, &bucket).await?);
             }
             match Style::of(parameters.keys.as_deref()) {
@@ -132,13 +127,8 @@ async fn serve_target(
         }
         (Target::Buckets(kind), _) => match Style::of(parameters.buckets.as_deref()) {
             Some(style) => {
-                listing::send(
-                    style,
-                    Map::new(),
-                    "buckets",
-                    BucketNames::new(backend.clone(), caller, Some(kind), until),
-                )
-                .await
+                let names = BucketNames::new(backend.clone(), caller, Some(kind), until);
+                listing::send(style, Map::new(), "buckets", names).await
             }
             None => Ok(HttpResponse::Ok().json(json!({ "buckets": [] }))),
         },
