@@ -32,23 +32,19 @@ impl Admin<'_> {
         let (response, link) = dispatch::ask(&self.0.topology, node, LinkRequest::Extension(Arc::new(request))).await?;
         match response {
             LinkResponse::Extension(result) => Ok(*result?),
-            _ => Err(unexpected_response(&link)),
+            _ => Err(unexpected_response(link.address(), "a report")),
         }
     }
 
     /// The commands and limits of any reachable node.
     pub async fn capabilities(self) -> Result<Capabilities, ClientError> {
-        let request = LinkRequest::Extension(Arc::new(ClientRequest::Capabilities));
-        let (response, link) = dispatch::ask(&self.0.topology, None, request).await?;
-        if let LinkResponse::Extension(result) = response
-            && let ClientResponse::Capabilities(capabilities) = *result?
-        {
-            return Ok(capabilities);
+        match self.request(None, ClientRequest::Capabilities).await? {
+            ClientResponse::Capabilities(capabilities) => Ok(capabilities),
+            _ => Err(unexpected_response("the node", "a report")),
         }
-        Err(unexpected_response(&link))
     }
 
-    /// Empty if the node does not answer, or runs a release without shards.
+    /// Empty if the node does not answer.
     pub async fn shard_routes(self) -> ShardRoutes {
         match self.request(None, ClientRequest::ShardRoutes).await {
             Ok(ClientResponse::ShardRoutes(routes)) => routes,

@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::bucket::OnSiblings;
-use kv_core::request::{Change, Condition, Edit, Edited, Operation, Request};
+use kv_core::request::{Edited, Operation, Request};
 use kv_wire::collection::{self as wire, ReadMode};
 
 use super::answer::FromAnswer;
-use super::operation::{Common, key_options};
+use super::operation::{Add, Common, key_options};
 use super::{AnyValue, Client, ClientError, Contents, Failure, QuorumSize, dispatch};
 
 /// Defines a handle with the options of its requests.
@@ -150,10 +149,7 @@ impl Counter<'_> {
     /// # Errors
     /// Those of a write. If the outcome is unknown, repeating the call may count `amount` twice.
     pub async fn increment(&self, amount: i64) -> Result<i64, ClientError> {
-        let (condition, change) = (Condition::Always, Change::Add { number: amount });
-        let edit = Edit { condition, change, fetch: false, on_siblings: OnSiblings::Error };
-        let request = self.common.request(Operation::Edit { key: self.common.key(), edit });
-        Ok(self.client.perform::<Edited>(request, self.common.timeout).await?.number)
+        Add { client: self.client, common: self.common.clone(), number: amount }.await
     }
 
     /// # Errors

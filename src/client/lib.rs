@@ -42,7 +42,7 @@ pub use kv_core::collection::{AnyContents, ConsumerContents, Contents, GroupCont
 use kv_core::id::NodeId;
 pub use kv_core::request::{Failure, Value};
 use kv_wire::report::{Inspect, Inspection, RingReport};
-use link::{Link, LinkRequest, LinkResponse};
+use link::{LinkRequest, LinkResponse};
 pub use list::{Entry, Items, Listing, Page};
 pub use operation::{Add, Answering, Delete, Get, Put};
 pub use typed::{TypedEntry, TypedRead, TypedValue};
@@ -91,13 +91,13 @@ impl Client {
     async fn report(&self, node: Option<NodeId>, what: Inspect) -> Result<Inspection, ClientError> {
         match dispatch::ask(&self.topology, node, LinkRequest::Inspect(what)).await? {
             (LinkResponse::Report(result), _) => Ok(*result?),
-            (_, link) => Err(unexpected_response(&link)),
+            (_, link) => Err(unexpected_response(link.address(), "a report")),
         }
     }
 }
 
-fn unexpected_response(link: &Link) -> ClientError {
-    ClientError::Protocol { address: link.address().into(), reason: "unexpected response to a report request".into() }
+fn unexpected_response(address: &str, kind: &str) -> ClientError {
+    ClientError::Protocol { address: address.into(), reason: format!("unexpected response to {kind} request") }
 }
 
 /// Compiles the examples in the manual.

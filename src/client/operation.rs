@@ -154,9 +154,9 @@ pub struct Delete<C = ()> {
 #[derive(Clone)]
 #[must_use = "an operation does nothing until it is awaited"]
 pub struct Add<'c> {
-    client: &'c Client,
-    common: Common,
-    number: i64,
+    pub(super) client: &'c Client,
+    pub(super) common: Common,
+    pub(super) number: i64,
 }
 
 impl Get {
@@ -314,13 +314,6 @@ impl<C> Delete<C> {
 
 impl Add<'_> {
     key_options!();
-
-    fn parts(self) -> (Request, Option<Duration>) {
-        let (condition, change) = (Condition::Always, Change::Add { number: self.number });
-        let edit = Edit { condition, change, fetch: false, on_siblings: OnSiblings::Error };
-        let operation = Operation::Edit { key: self.common.key(), edit };
-        (Request { operation, options: self.common.options }, self.common.timeout)
-    }
 }
 
 impl Client {
@@ -420,8 +413,10 @@ impl<'c> IntoFuture for Add<'c> {
     type IntoFuture = Answering<'c, i64>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let client = self.client;
-        let (request, timeout) = self.parts();
-        Box::pin(async move { Ok(client.perform::<Edited>(request, timeout).await?.number) })
+        let Add { client, common, number } = self;
+        let change = Change::Add { number };
+        let edit = Edit { condition: Condition::Always, change, fetch: false, on_siblings: OnSiblings::Error };
+        let request = Request { operation: Operation::Edit { key: common.key(), edit }, options: common.options };
+        Box::pin(async move { Ok(client.perform::<Edited>(request, common.timeout).await?.number) })
     }
 }

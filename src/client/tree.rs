@@ -14,7 +14,7 @@ use kv_wire::tree::{TreeAnswer, TreeFailure, TreeRequest};
 use tokio::time::Instant;
 
 use super::link::{Link, LinkError, LinkRequest, LinkResponse};
-use super::{Client, ClientError};
+use super::{Client, ClientError, unexpected_response};
 
 impl Client {
     /// Sends a request to the coordination service through any connected node. A watch's wait time is added to the
@@ -92,10 +92,7 @@ impl Client {
     pub async fn change(&self, request: ChangeRequest) -> Result<ChangeAnswer, ClientError> {
         match self.tree(TreeRequest::Change(request)).await? {
             TreeAnswer::Change(answer) => Ok(*answer),
-            _ => {
-                let reason = "unexpected response to a rebalance request".into();
-                Err(ClientError::Protocol { address: "the node".into(), reason })
-            }
+            _ => Err(unexpected_response("the node", "a rebalance")),
         }
     }
 
@@ -143,10 +140,8 @@ impl Client {
                     false => Err(AttemptError::Final(failure.into())),
                 }
             }
-            Ok(response) => extract(response).ok_or_else(|| {
-                let reason = "unexpected response to a coordination request".into();
-                AttemptError::Final(ClientError::Protocol { address: address(), reason })
-            }),
+            Ok(response) => extract(response)
+                .ok_or_else(|| AttemptError::Final(unexpected_response(link.address(), "a coordination"))),
             Err(LinkError::Lost(reason)) if is_write => unknown(reason),
             Err(LinkError::Late { sent: true }) if is_write => unknown("no response arrived in time".into()),
             Err(LinkError::NotSent(reason) | LinkError::Lost(reason)) => Err(AttemptError::Unreached(reason)),

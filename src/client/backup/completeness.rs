@@ -44,6 +44,7 @@ pub(super) struct Completeness {
     pub is_selection: bool,
 }
 
+#[derive(Default)]
 pub(super) struct SnapshotHealth {
     store: StoreId,
     pub roots: SnapshotRoots,
@@ -56,13 +57,7 @@ pub(super) struct SnapshotHealth {
 
 impl SnapshotHealth {
     pub fn new(store: StoreId) -> SnapshotHealth {
-        SnapshotHealth {
-            store,
-            roots: SnapshotRoots::default(),
-            needs_repair: BTreeSet::new(),
-            unreadable_ranges: BTreeSet::new(),
-            unreadable_records: BTreeSet::new(),
-        }
+        SnapshotHealth { store, ..SnapshotHealth::default() }
     }
 
     fn is_readable(&self, partition: Partition, bucket: &Option<String>) -> bool {

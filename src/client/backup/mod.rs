@@ -258,7 +258,7 @@ impl Client {
 }
 
 fn unexpected_response(node: NodeId) -> ClientError {
-    ClientError::Protocol { address: format!("node {node}"), reason: "unexpected response to a backup request".into() }
+    crate::unexpected_response(&format!("node {node}"), "a backup")
 }
 
 /// The first partition without a majority of available primaries, with the numbers of needed and of all primaries.

@@ -85,7 +85,7 @@ pub(super) async fn run(
         let dialled = match &options.relay {
             // Boxed, so that links without a relay stay small.
             Some(relay) => Box::pin(relay.dial(&address, &options)).await,
-            None => dial_directly(&address, &options).await,
+            None => dial_with_fallback(DialPath::Direct(&address), &options).await,
         };
         match dialled {
             Ok(connection) => {
@@ -131,16 +131,8 @@ pub(super) struct Connection {
     pub store: StoreId,
 }
 
-pub(super) async fn dial_directly(address: &str, options: &ConnectOptions) -> Result<Connection, String> {
-    dial_with_fallback(DialPath::Direct(address), options).await
-}
-
-pub(super) async fn dial_relayed(relay: &Relay, options: &ConnectOptions) -> Result<Connection, String> {
-    dial_with_fallback(DialPath::Relayed(relay), options).await
-}
-
 #[derive(Clone, Copy)]
-enum DialPath<'a> {
+pub(super) enum DialPath<'a> {
     Direct(&'a str),
     Relayed(&'a Relay),
 }
@@ -156,7 +148,7 @@ impl DialPath<'_> {
 
 /// Before protocol version 10, a native port without TLS gives anonymous clients every permission, but refuses or
 /// limits the default user. A client that has its password must use both kinds of node during a rolling upgrade.
-async fn dial_with_fallback(path: DialPath<'_>, options: &ConnectOptions) -> Result<Connection, String> {
+pub(super) async fn dial_with_fallback(path: DialPath<'_>, options: &ConnectOptions) -> Result<Connection, String> {
     let result = path.dial(options).await;
     let is_default = options.login.as_ref().is_some_and(|login| login.user == DEFAULT_USER);
     let may_be_older = match &result {

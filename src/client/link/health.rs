@@ -7,6 +7,8 @@ use kv_core::id::NodeId;
 use kv_core::sync::lock;
 use tokio::time::Instant;
 
+use super::Link;
+
 /// How long a node ranks as slow after a timeout.
 const SLOW_FOR: Duration = Duration::from_secs(2);
 /// How long a node ranks as overloaded after it has refused a request.
@@ -50,8 +52,19 @@ enum Connection {
 }
 
 impl Health {
+    pub fn up(&self, node: NodeId) {
+        let mut state = lock(&self.0);
+        (state.connection, state.node) = (Connection::Up, Some(node));
+    }
+
+    pub fn down(&self) {
+        lock(&self.0).connection = Connection::Down;
+    }
+}
+
+impl Link {
     pub fn rank(&self) -> Rank {
-        let state = lock(&self.0);
+        let state = lock(&self.health.0);
         match state.slow_until {
             _ if state.connection == Connection::Down => Rank::Down,
             Some(until) if Instant::now() < until => Rank::Slow,
@@ -61,32 +74,26 @@ impl Health {
         }
     }
 
-    pub fn is_up(&self) -> bool {
-        lock(&self.0).connection == Connection::Up
+    pub fn is_connected(&self) -> bool {
+        lock(&self.health.0).connection == Connection::Up
     }
 
+    /// The node id from the last handshake.
     pub fn node(&self) -> Option<NodeId> {
-        lock(&self.0).node
-    }
-
-    pub fn up(&self, node: NodeId) {
-        let mut state = lock(&self.0);
-        (state.connection, state.node) = (Connection::Up, Some(node));
-    }
-
-    pub fn down(&self) {
-        lock(&self.0).connection = Connection::Down;
+        lock(&self.health.0).node
     }
 
     pub fn set_avoided(&self, is_avoided: bool) {
-        lock(&self.0).is_avoided = is_avoided;
+        lock(&self.health.0).is_avoided = is_avoided;
     }
 
-    pub fn slow(&self) {
-        lock(&self.0).slow_until = Some(Instant::now() + SLOW_FOR);
+    /// Deprioritizes this node for a while.
+    pub fn was_slow(&self) {
+        lock(&self.health.0).slow_until = Some(Instant::now() + SLOW_FOR);
     }
 
-    pub fn overloaded(&self) {
-        lock(&self.0).overloaded_until = Some(Instant::now() + OVERLOADED_FOR);
+    /// Prefers the other primaries of a key for a while.
+    pub fn was_overloaded(&self) {
+        lock(&self.health.0).overloaded_until = Some(Instant::now() + OVERLOADED_FOR);
     }
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 pub(crate) use connection::ConnectOptions;
 use health::Health;
 pub(crate) use health::Rank;
-use kv_core::id::{Epoch, NodeId};
+use kv_core::id::Epoch;
 use kv_core::request::{Answer, Failure, Operation, Request};
 use kv_wire::access::{AccessAnswer, AccessRequest};
 use kv_wire::client::{ClientRequest, ClientResponse};
@@ -106,38 +106,11 @@ impl Link {
         &self.address
     }
 
-    /// The node id from the last handshake.
-    pub fn node(&self) -> Option<NodeId> {
-        self.health.node()
-    }
-
-    pub fn rank(&self) -> Rank {
-        self.health.rank()
-    }
-
-    pub fn is_connected(&self) -> bool {
-        self.health.is_up()
-    }
-
-    pub fn set_avoided(&self, is_avoided: bool) {
-        self.health.set_avoided(is_avoided);
-    }
-
     /// `None` if the node does not answer, or runs a release without this request.
     pub async fn ask_optional(&self, request: ClientRequest, deadline: Instant) -> Option<ClientResponse> {
         let request = LinkRequest::Extension(Arc::new(request));
         let LinkResponse::Extension(response) = self.ask(request, deadline, None).await.ok()? else { return None };
         Some(*response.ok()?)
-    }
-
-    /// Deprioritizes this node for a while.
-    pub fn was_slow(&self) {
-        self.health.slow();
-    }
-
-    /// Prefers the other primaries of a key for a while.
-    pub fn was_overloaded(&self) {
-        self.health.overloaded();
     }
 
     /// Sends a request and waits for its response. If the link is not connected within `connect_wait`, the request is
@@ -158,9 +131,9 @@ impl Link {
         }
         let due = deadline + ANSWER_GRACE;
         let mut answered = None;
-        if let Some(connect_wait) = connect_wait.filter(|_| !self.health.is_up()) {
+        if let Some(connect_wait) = connect_wait.filter(|_| !self.is_connected()) {
             answered = timeout_at(due.min(Instant::now() + connect_wait), &mut answer).await.ok();
-            if answered.is_none() && !self.health.is_up() && claim.take() {
+            if answered.is_none() && !self.is_connected() && claim.take() {
                 self.was_slow();
                 return Err(LinkError::NotSent(format!("no handshake within {} ms", connect_wait.as_millis())));
             }

@@ -6,7 +6,7 @@ use kv_core::id::{NodeId, StoreId};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::connection::{ConnectOptions, Connection, dial_directly, dial_relayed};
+use super::connection::{ConnectOptions, Connection, DialPath, dial_with_fallback};
 
 /// The second route to a member.
 #[derive(Clone)]
@@ -24,7 +24,7 @@ impl Relay {
     pub(super) async fn dial(&self, address: &str, options: &ConnectOptions) -> Result<Connection, String> {
         let direct_failed = Notify::new();
         let direct = async {
-            let reason = match dial_directly(address, options).await {
+            let reason = match dial_with_fallback(DialPath::Direct(address), options).await {
                 Ok(connection) if connection.store == self.store => return Err(connection),
                 // On this side of a tunnel, the address may even belong to another cluster with the same name.
                 Ok(_) => "another node answers at this address".into(),
@@ -35,7 +35,7 @@ impl Relay {
         };
         let relayed = async {
             _ = timeout(self.head_start, direct_failed.notified()).await;
-            dial_relayed(self, options).await.map_or_else(Ok, Err)
+            dial_with_fallback(DialPath::Relayed(self), options).await.map_or_else(Ok, Err)
         };
         // The results are inverted, so that the first success cancels the other attempt.
         match tokio::try_join!(direct, relayed) {
