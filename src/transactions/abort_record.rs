@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, OnceLock};
 
 use bytes::Buf;
 use kv_core::sync::lock;
@@ -52,27 +52,20 @@ impl Note {
 /// The file of one group.
 pub struct AbortRecord {
     path: PathBuf,
-    /// `None` until the first use, so that a group without indexes reads no file.
-    state: Mutex<Option<State>>,
-}
-
-struct State {
-    suspects: Vec<Note>,
+    /// Loaded on first use, so that a group without indexes reads no file.
+    suspects: OnceLock<Vec<Note>>,
     /// Open while a note is in it.
-    file: Option<File>,
+    file: Mutex<Option<File>>,
 }
 
 impl AbortRecord {
     pub fn new(data_directory: &Path, group: u64) -> AbortRecord {
-        AbortRecord { path: data_directory.join(FOLDER).join(group.to_string()), state: Mutex::new(None) }
+        let path = data_directory.join(FOLDER).join(group.to_string());
+        AbortRecord { path, suspects: OnceLock::new(), file: Mutex::new(None) }
     }
 
-    fn state(&self) -> MutexGuard<'_, Option<State>> {
-        let mut state = lock(&self.state);
-        if state.is_none() {
-            *state = Some(State { suspects: self.load(), file: None });
-        }
-        state
+    fn suspects(&self) -> &[Note] {
+        self.suspects.get_or_init(|| self.load())
     }
 
     /// Counts the abort that the file shows, if any.
@@ -114,14 +107,13 @@ impl AbortRecord {
 
 impl TaskMonitor for AbortRecord {
     fn paused(&self) -> Vec<u64> {
-        let state = self.state();
-        let suspects = state.iter().flat_map(|state| &state.suspects);
-        suspects.filter(|suspect| suspect.aborts >= ABORTS_MAX).map(|suspect| suspect.index).collect()
+        self.suspects().iter().filter(|suspect| suspect.aborts >= ABORTS_MAX).map(|suspect| suspect.index).collect()
     }
 
     fn begin_document(&self, index: u64, name: &[u8]) {
-        let mut state = self.state();
-        let Some(State { file, .. }) = &mut *state else { return };
+        // The note of the last start must be counted before this one replaces it.
+        self.suspects();
+        let file = &mut *lock(&self.file);
         if file.is_none() {
             *file = self.open().ok();
         }
@@ -131,7 +123,7 @@ impl TaskMonitor for AbortRecord {
     }
 
     fn end_tasks(&self) {
-        if let Some(file) = self.state().as_mut().and_then(|state| state.file.take()) {
+        if let Some(file) = lock(&self.file).take() {
             _ = file.write_all_at(&[0; NOTE_BYTES], 0);
         }
     }

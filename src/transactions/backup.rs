@@ -110,7 +110,7 @@ pub async fn open(group: Arc<Group>, scope: SnapshotScope) -> Result<Arc<dyn Bac
         };
         snapshot.map_err(|reason| refusal(&reason))
     };
-    let snapshot = timeout(group.host.node().config.node.timing.request_timeout(), take).await;
+    let snapshot = timeout(group.host.request_timeout(), take).await;
     let snapshot = snapshot.map_err(|_| refusal("this node's replica is behind"))??;
     let position = Some(base::position_of(&snapshot, group.id(), replica.generation, began_ms));
     Ok(Arc::new(Backup { position, ..Backup::new(snapshot, replica.storage.clone(), &group.settings, LostKeys::Fail) }))

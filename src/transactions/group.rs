@@ -258,7 +258,7 @@ impl Group {
                 self.client.tracker.forget(known);
                 lock(&self.local).heard.take_if(|(route, _)| *route == known);
             }
-            if self.host.needs_relay(named) && self.host.is_reachable(store) {
+            if !self.host.is_reachable(named) && self.host.is_reachable(store) {
                 lock(&self.local).relay = Some(store);
                 statuses.push(self.host.ask_status(store, Message::StatusOf(named)));
             } else if asked.insert(named) {

@@ -56,6 +56,10 @@ impl Host {
         self.services.store()
     }
 
+    pub fn request_timeout(&self) -> Duration {
+        self.node().config.node.timing.request_timeout()
+    }
+
     pub fn node_of(&self, store: StoreId) -> NodeId {
         self.node().ring.load().ring.node_of(store)
     }

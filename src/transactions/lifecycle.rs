@@ -140,7 +140,7 @@ async fn close(groups: &[Arc<Group>], epoch: Epoch) -> Option<bool> {
     }
     let step = NativeStep::Close(epoch);
     if let [only] = groups {
-        // A leader of release 0.1.4 does not reopen, so an unknown outcome decides nothing.
+        // No other shard waits for this one, so an unknown outcome is retried and does not end the attempt.
         return only.run_step(&step, None).await.ok();
     }
     // An empty shard would refuse its requests until the attempt has failed.

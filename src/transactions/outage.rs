@@ -49,7 +49,7 @@ impl Group {
     /// How long a request waits for a leader, if the shard is down.
     pub(crate) fn patience_in_outage(&self) -> Option<Duration> {
         let Outage { since, conditions } = (*lock(&self.client.tracker.outage))?;
-        let is_down = since.elapsed() >= self.host.node().config.node.timing.request_timeout();
+        let is_down = since.elapsed() >= self.host.request_timeout();
         let patience = if conditions.reaches_majority { SEARCH_TIME } else { Duration::ZERO };
         (is_down && conditions == self.conditions()).then_some(patience)
     }

@@ -74,7 +74,7 @@ impl Group {
         if store == self.host.store() {
             return self.execute_read_only(store, request, is_read, is_ordered).await;
         }
-        let timeout = self.settings.time_max() + self.host.node().config.node.timing.request_timeout();
+        let timeout = self.settings.time_max() + self.host.request_timeout();
         match self.host.call(store, Message::ExecuteReadOnly { request, is_read, is_ordered }, timeout).await? {
             Response::Executed(executed) => Some(executed),
             _ => None,

@@ -19,13 +19,6 @@ use crate::state::{LeaderRequest, WaitMode};
 /// How often a relay checks that the origin of a blocked request is still connected.
 const ORIGIN_POLL: Duration = Duration::from_millis(100);
 
-impl Host {
-    /// Whether messages to `leader` must be relayed.
-    pub fn needs_relay(&self, leader: StoreId) -> bool {
-        !self.is_reachable(leader)
-    }
-}
-
 /// Passes a request of `origin` on to the leader, and its response back.
 pub async fn execute(
     host: Arc<Host>,

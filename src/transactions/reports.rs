@@ -60,7 +60,7 @@ impl Group {
             return false;
         }
         let Some(replica) = self.replica() else { return false };
-        let patience = self.host.node().config.node.timing.request_timeout();
+        let patience = self.host.request_timeout();
         timeout(patience, replica.machine.await_applied(self.client.seen_index())).await.is_ok()
     }
 

@@ -304,9 +304,7 @@ impl RaftReplica {
             | RaftMessage::RenewLease(_)
             | RaftMessage::EndLease(_) => return None,
             RaftMessage::AwaitApplied(index) => {
-                timeout(host.node().config.node.timing.request_timeout(), self.machine.await_applied(index))
-                    .await
-                    .ok()?;
+                timeout(host.request_timeout(), self.machine.await_applied(index)).await.ok()?;
                 Response::Done
             }
         };

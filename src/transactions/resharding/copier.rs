@@ -57,7 +57,8 @@ pub(super) enum Stop {
 pub async fn run(parent: Arc<Group>, replica: Arc<RaftReplica>, plan: Epoch) {
     let name = parent.host.name();
     let position = replica.machine.applied().index().unwrap_or(0).into();
-    let status = Status { parent, progress: CopyProgress::new(plan).into(), pacing: RefCell::default(), position };
+    let progress = CopyProgress { plan, ..CopyProgress::default() }.into();
+    let status = Status { parent, progress, pacing: RefCell::default(), position };
     let copy = async {
         loop {
             match Copier::run(&status, &replica).await {
@@ -134,7 +135,7 @@ impl<'a> Copier<'a> {
     async fn copy_all(&mut self) -> Result<(), Stop> {
         let plan = self.status.progress.borrow().plan;
         let total_keys = Some(self.view.header.totals.keys);
-        self.status.progress.replace(CopyProgress { total_keys, ..CopyProgress::new(plan) });
+        self.status.progress.replace(CopyProgress { plan, total_keys, ..CopyProgress::default() });
         self.status.pacing.take();
         self.status.position.set(self.position.next_index.saturating_sub(1));
         self.status.publish();
@@ -185,7 +186,7 @@ impl<'a> Copier<'a> {
     /// Returns whether this node's replica has applied the seal.
     async fn seal(&self) -> bool {
         let parent = &self.status.parent;
-        let deadline = now() + self.host.node().config.node.timing.request_timeout();
+        let deadline = now() + self.host.request_timeout();
         if parent.run_step(&NativeStep::Seal(self.epoch), Some(deadline)).await != Ok(true) {
             return false;
         }

@@ -73,10 +73,6 @@ fn is_sealed(specs: &[ShardSpec]) -> bool {
 }
 
 impl Driver {
-    fn request_timeout(&self) -> Duration {
-        self.host.node().config.node.timing.request_timeout()
-    }
-
     fn turn_back(&self, reason: String) -> Option<ReshardStep> {
         Some(ReshardStep::TurnBack { reason, at_ms: self.host.node().env.wall_ms() })
     }
@@ -91,7 +87,7 @@ impl Driver {
         let drives = is_driver(&self.host.services);
         if plan.is_copying() && is_sealed(specs) {
             // Requests wait for at most their timeout. A distant cluster needs more than a quarter of it.
-            let limit = self.request_timeout() / 4 * plan.seals.min(3);
+            let limit = self.host.request_timeout() / 4 * plan.seals.min(3);
             if drives && self.are_checked(&all, plan, specs).await {
                 return Some(ReshardStep::Swap);
             }
@@ -144,7 +140,7 @@ impl Driver {
                 *known = (steps, now());
             }
         }
-        let patience = PATIENCE * self.request_timeout();
+        let patience = PATIENCE * self.host.request_timeout();
         if self.progress.iter().any(|(_, changed_at)| changed_at.elapsed() > patience) {
             let obstacle = survey.obstacle(plan, parents).unwrap_or("the disks".into());
             return self.turn_back(format!("it waited {} s for {obstacle}", patience.as_secs()));
@@ -182,7 +178,7 @@ impl Driver {
         let is_confirmed = survey.silent().next().is_none()
             && survey.states().all(|(_, state)| state.epoch >= swapped && !state.has_requests);
         let elapsed = self.phase.1.elapsed();
-        elapsed >= time_min && (is_confirmed || elapsed >= PATIENCE * self.request_timeout())
+        elapsed >= time_min && (is_confirmed || elapsed >= PATIENCE * self.host.request_timeout())
     }
 
     async fn take(&mut self, plan: &Resharding, specs: &[ShardSpec], step: ReshardStep) {

@@ -21,8 +21,9 @@ pub const TIMEOUT: Duration = Duration::from_millis(500);
 /// How long status shows why a resharding was turned back.
 const REASON_SHOWN_MS: u64 = 24 * 3_600_000;
 
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum CopyStage {
+    #[default]
     Copying,
     Following {
         is_caught_up: bool,
@@ -32,7 +33,7 @@ pub enum CopyStage {
     Failed(String),
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct CopyProgress {
     /// See [`Resharding::began`].
     pub plan: Epoch,
@@ -44,21 +45,6 @@ pub struct CopyProgress {
     pub total_keys: Option<u64>,
     pub is_throttled: bool,
     pub waits_for: Option<String>,
-}
-
-impl CopyProgress {
-    pub fn new(plan: Epoch) -> CopyProgress {
-        CopyProgress {
-            plan,
-            stage: CopyStage::Copying,
-            steps: 0,
-            copied_keys: 0,
-            copied_bytes: 0,
-            total_keys: None,
-            is_throttled: false,
-            waits_for: None,
-        }
-    }
 }
 
 /// The answer to [`Envelope::Resharding`].

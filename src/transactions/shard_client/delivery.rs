@@ -142,10 +142,6 @@ impl<'a, 'i> Delivery<'a, 'i> {
         }
     }
 
-    fn request_timeout(&self) -> Duration {
-        self.group.host.node().config.node.timing.request_timeout()
-    }
-
     fn may_have_written(&self) -> bool {
         self.may_have_run && self.kind == Kind::Write
     }
@@ -158,11 +154,11 @@ impl<'a, 'i> Delivery<'a, 'i> {
         if let Some(deadline) = self.deadline {
             deadline
         } else if !leader.is_serving {
-            self.served_at + self.request_timeout()
+            self.served_at + self.group.host.request_timeout()
         } else if self.request.mode == WaitMode::Wait {
             began + 2 * WAIT_MAX
         } else {
-            self.served_at + TIMEOUTS_MAX * self.request_timeout()
+            self.served_at + TIMEOUTS_MAX * self.group.host.request_timeout()
         }
     }
 
@@ -265,7 +261,7 @@ impl<'a, 'i> Delivery<'a, 'i> {
         // The search for a leader that can write continues while there are requests.
         client.tracker.request_search();
         let answer = self.group.ask_read_only(store, self.request.clone(), self.kind == Kind::Read, self.follows_write);
-        let answer_limit = self.deadline.unwrap_or(self.served_at + TIMEOUTS_MAX * self.request_timeout());
+        let answer_limit = self.deadline.unwrap_or(self.served_at + TIMEOUTS_MAX * self.group.host.request_timeout());
         if let Ok(Some(executed)) = timeout_at(answer_limit, answer).await {
             client.note_index(&executed);
             return Ok(Some(executed));
@@ -294,7 +290,7 @@ impl Group {
         request: LeaderRequest,
     ) -> impl Future<Output = Option<Response>> + use<> {
         if route.leader != self.host.store() {
-            let relay = if self.host.needs_relay(route.leader) { lock(&self.local).relay } else { None };
+            let relay = if self.host.is_reachable(route.leader) { None } else { lock(&self.local).relay };
             return Either::Left(match relay {
                 Some(relay) => self.host.call(relay, Message::Relay(route, request), WAIT_MAX),
                 None => self.host.call(route.leader, Message::Execute(route, request), WAIT_MAX),

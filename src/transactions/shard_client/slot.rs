@@ -150,7 +150,7 @@ impl RequestSlot {
     ) -> Result<LeaderReplies, Failure> {
         let Submission { request, kind, options, deadline, .. } = refused;
         let host = &self.group.host;
-        let limit = deadline.unwrap_or_else(|| now() + host.node().config.node.timing.request_timeout());
+        let limit = deadline.unwrap_or_else(|| now() + host.request_timeout());
         let mut presence = host.services.presence.clone();
         loop {
             presence.mark_unchanged();
@@ -297,7 +297,7 @@ impl RequestSlot {
         match outcome {
             Outcome::Failed(failure) => {
                 if let Failure::Moved { epoch } = *failure {
-                    let expires_at = now() + host.node().config.node.timing.request_timeout();
+                    let expires_at = now() + host.request_timeout();
                     lock(&group.client.slots).closing = Some(Closing { epoch, expires_at });
                 }
                 Err(*failure)
