@@ -14,7 +14,7 @@ use kv_config::resolve;
 use kv_core::access::acl::DEFAULT_USER;
 use kv_wire::tls::Tls;
 
-use crate::node_directory::NodeDirectory;
+use crate::node_directory::{NodeDirectory, read_toml};
 use crate::options::path;
 
 const KV_SERVERS: &str = "KV_SERVERS";
@@ -200,11 +200,6 @@ fn shared(path: &Path) -> Result<(PathBuf, toml::Table, Vec<String>), CliError> 
         }
     }
     Err(CliError::file(path, "expected [[nodes]] entries, or cluster = \"path\" naming a file that has them"))
-}
-
-pub fn read_toml(path: &Path) -> Result<toml::Table, CliError> {
-    let text = kv_config::read_text(path).map_err(|error| CliError::file(path, error))?;
-    text.parse().map_err(|error: toml::de::Error| CliError::file(path, error))
 }
 
 fn nodes(path: &Path, table: &toml::Table) -> Result<Option<Vec<String>>, CliError> {

@@ -15,6 +15,7 @@ use serde_json::json;
 use crate::connection::ConnectOptions;
 use crate::options::{WriteOptions, keyed, name};
 use crate::output::Output;
+use crate::quorum::QuorumRequest;
 use crate::write::holders;
 use crate::{confirm, json, read_first};
 
@@ -105,7 +106,7 @@ impl Delete {
             return Ok(report_not_found(read, start, output));
         }
         let context = self.context.as_ref().or(read.as_ref().and_then(|read| read.context.as_ref()));
-        let request = self.options.quorum(key);
+        let request = QuorumRequest::of_write(key, &self.options);
         let written =
             self.request(client, key, context).await.map_err(|error| request.advise(error, &client.ring(), cluster))?;
         read_first::note_siblings(written.siblings, key, &self.options.keyed, cluster);

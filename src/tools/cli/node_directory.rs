@@ -6,8 +6,6 @@ use std::path::{Path, PathBuf};
 
 use kv_cli_runtime::CliError;
 
-use crate::connection::read_toml;
-
 const NODE_FILE: &str = "node.toml";
 
 /// Such as `dump.kv`.
@@ -50,4 +48,9 @@ impl NodeDirectory {
             _ => Ok(file),
         }
     }
+}
+
+pub fn read_toml(path: &Path) -> Result<toml::Table, CliError> {
+    let text = kv_config::read_text(path).map_err(|error| CliError::file(path, error))?;
+    text.parse().map_err(|error: toml::de::Error| CliError::file(path, error))
 }

@@ -14,8 +14,6 @@ use kv_config::resolve;
 use kv_core::bucket::Locality;
 use kv_core::key::DEFAULT_BUCKET;
 
-use crate::quorum::QuorumRequest;
-
 /// The bucket and replica selection of a single-key request.
 #[derive(Args, Clone, Debug)]
 pub struct KeyOptions {
@@ -104,10 +102,6 @@ pub struct WriteOptions {
 impl WriteOptions {
     pub fn w(&self) -> Option<QuorumSize> {
         self.w_position.or(self.w)
-    }
-
-    pub fn quorum<'a>(&'a self, key: &'a Name) -> QuorumRequest<'a> {
-        QuorumRequest { key, options: &self.keyed, n: self.n, replicas: self.w(), primaries: self.pw }
     }
 }
 

@@ -11,7 +11,7 @@ use kv_core::key::Key;
 use kv_core::request::Kind;
 use kv_wire::report::RingReport;
 
-use crate::options::KeyOptions;
+use crate::options::{KeyOptions, WriteOptions};
 use crate::table::list;
 
 /// The key and quorum options of a request, as given on the command line.
@@ -25,7 +25,11 @@ pub struct QuorumRequest<'a> {
     pub primaries: Option<QuorumSize>,
 }
 
-impl QuorumRequest<'_> {
+impl<'a> QuorumRequest<'a> {
+    pub fn of_write(key: &'a Name, options: &'a WriteOptions) -> QuorumRequest<'a> {
+        QuorumRequest { key, options: &options.keyed, n: options.n, replicas: options.w(), primaries: options.pw }
+    }
+
     /// Adds advice to a quorum failure that had no effect. Other errors are returned unchanged.
     pub fn advise(&self, error: ClientError, report: &RingReport, cluster: &str) -> CliError {
         let ClientError::Failure(Failure::QuorumNotMet { kind, got, missing, unleased, applied: false, .. }) = &error

@@ -17,6 +17,7 @@ use serde_json::json;
 use crate::connection::ConnectOptions;
 use crate::options::{WriteOptions, keyed, name, path};
 use crate::output::Output;
+use crate::quorum::QuorumRequest;
 use crate::table::list;
 use crate::{json, read_first};
 
@@ -87,7 +88,8 @@ impl Write {
             put = put.blind(BlindWrite::Sibling);
         }
         let cluster = connection.as_arguments(options.servers.as_deref());
-        let written = put.await.map_err(|error| options.quorum(&self.key).advise(error, &client.ring(), &cluster))?;
+        let request = QuorumRequest::of_write(&self.key, options);
+        let written = put.await.map_err(|error| request.advise(error, &client.ring(), &cluster))?;
         read_first::note_siblings(written.siblings, &self.key, &options.keyed, &cluster);
         print(&written, start, output);
         Ok(Exit::Done)
