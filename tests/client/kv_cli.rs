@@ -324,9 +324,10 @@ async fn status_shows_nodes_that_are_up_and_down() {
     let lines: Vec<_> = stdout(&status).lines().collect();
     assert_eq!(lines[0], "cluster fake, ring epoch 0.1");
     assert!(lines[1].starts_with("Redis database 0 is the bucket default"), "{lines:?}");
-    assert!(lines[3].starts_with("NODE  ADDRESS"), "{lines:?}");
-    assert_contains(lines[4], &["up", "1h 2m", "memory", "always", "3.0 MiB", "5.0 GiB", "4 for 3"]);
-    assert!(lines[6].contains("down: "), "{lines:?}");
+    assert!(lines[2].starts_with("archives: unknown"), "the fake has no coordination service: {lines:?}");
+    assert!(lines[4].starts_with("NODE  ADDRESS"), "{lines:?}");
+    assert_contains(lines[5], &["up", "1h 2m", "memory", "always", "3.0 MiB", "5.0 GiB", "4 for 3"]);
+    assert!(lines[7].contains("down: "), "{lines:?}");
     let nodes = document(&cli(&cluster, &["status", "--json"]).await)["nodes"].clone();
     let up: Vec<_> = nodes.as_array().unwrap().iter().map(|node| node["up"].as_bool().unwrap()).collect();
     assert_eq!(up, [true, true, false]);
