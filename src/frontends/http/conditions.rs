@@ -6,14 +6,14 @@ use actix_web::http::header::{self, HeaderMap, HeaderName, HttpDate, from_comma_
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Conditions {
-    matches: Tags,
-    none_matches: Tags,
+    matches: Option<Tags>,
+    none_matches: Option<Tags>,
     modified_since: Option<SystemTime>,
     unmodified_since: Option<SystemTime>,
 }
 
-/// Entity tags as they were sent, or `*`. Empty if the header is absent.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+/// Entity tags as they were sent, or `*`.
+#[derive(Clone, PartialEq, Eq, Debug)]
 struct Tags(Vec<String>);
 
 /// What preconditions are compared with.
@@ -57,8 +57,8 @@ impl Conditions {
         // HTTP dates have a resolution of one second.
         let modified = current.map(|current| UNIX_EPOCH + Duration::from_secs(current.modified_ms / 1000));
         let unchanged = |header| if is_read { Verdict::NotModified } else { Verdict::Failed(header) };
-        if !self.matches.0.is_empty() {
-            if !self.matches.include(current) {
+        if let Some(tags) = &self.matches {
+            if !tags.include(current) {
                 return Verdict::Failed("If-Match");
             }
         } else if let (Some(since), Some(modified)) = (self.unmodified_since, modified)
@@ -66,8 +66,8 @@ impl Conditions {
         {
             return Verdict::Failed("If-Unmodified-Since");
         }
-        if !self.none_matches.0.is_empty() {
-            if self.none_matches.include(current) {
+        if let Some(tags) = &self.none_matches {
+            if tags.include(current) {
                 return unchanged("If-None-Match");
             }
         } else if let (Some(since), Some(modified)) = (self.modified_since, modified)
@@ -80,8 +80,9 @@ impl Conditions {
 }
 
 impl Tags {
-    fn of(headers: &HeaderMap, name: HeaderName) -> Tags {
-        Tags(from_comma_delimited(headers.get_all(name)).unwrap_or_default())
+    /// `None` if the header is absent. An empty or malformed one matches nothing, so that it cannot lift a condition.
+    fn of(headers: &HeaderMap, name: HeaderName) -> Option<Tags> {
+        headers.contains_key(&name).then(|| Tags(from_comma_delimited(headers.get_all(name)).unwrap_or_default()))
     }
 
     /// The parts of a multipart response have tags without quotes, which actix-web's `EntityTag` would ignore.
@@ -119,6 +120,9 @@ mod tests {
             ("if-match", "a", [Met, Met, Failed("If-Match")]),
             ("if-match", "*", [Met, Met, Failed("If-Match")]),
             ("if-match", "b", [Failed("If-Match"), Failed("If-Match"), Failed("If-Match")]),
+            ("if-match", "", [Failed("If-Match"); 3]),
+            ("if-match", ",", [Failed("If-Match"); 3]),
+            ("if-match", "\"ä\"", [Failed("If-Match"); 3]),
             ("if-none-match", "*", [NotModified, Failed("If-None-Match"), Met]),
             ("if-none-match", "W/\"a\"", [NotModified, Failed("If-None-Match"), Met]),
             ("if-none-match", "\"b\"", [Met, Met, Met]),
