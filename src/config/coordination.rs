@@ -206,9 +206,12 @@ fn servers<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> 
 }
 
 fn auto_remove_after<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
-    optional(from, "never", "a duration from 1s to 365d, as in \"30m\"", |value| {
-        parse_ms(value.as_str()?).filter(|ms| (1000..=YEAR_MS).contains(ms))
-    })
+    optional(
+        from,
+        "never",
+        "a duration from 1s to 365d in whole days or smaller units, the largest first, as in \"30m\"",
+        |value| parse_ms(value.as_str()?).filter(|ms| (1000..=YEAR_MS).contains(ms)),
+    )
 }
 
 fn replace_after<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {

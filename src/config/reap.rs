@@ -63,7 +63,9 @@ impl ReapConfig {
 
 /// Messages expire after a tenth of the grace period, so less than a second would leave them no time to arrive.
 fn grace<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-    checked(from, "a duration from 1s to 365d, as in \"24h\"", |value| {
-        parse_ms(value.as_str()?).filter(|ms| (1000..=YEAR_MS).contains(ms))
-    })
+    checked(
+        from,
+        "a duration from 1s to 365d in whole days or smaller units, the largest first, as in \"24h\"",
+        |value| parse_ms(value.as_str()?).filter(|ms| (1000..=YEAR_MS).contains(ms)),
+    )
 }

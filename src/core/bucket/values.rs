@@ -254,6 +254,10 @@ impl PropertyValue for ByteLimit {
 
 /// A positive number with an optional unit, such as `64MiB` or `1 GB`.
 pub fn parse_size(text: &str) -> Option<u64> {
+    // A fraction of bytes is a size whose unit was forgotten, and would be a tiny limit.
+    if text.contains('.') && !text.contains(|letter: char| "kmgtpe".contains(letter.to_ascii_lowercase())) {
+        return None;
+    }
     // `1M` could be decimal or binary. The parser saturates where a size overflows.
     let size = ParseOptions::default().reject_short_units().parse(text).ok()?;
     Some(size.as_u64()).filter(|bytes| (1..u64::MAX).contains(bytes))
@@ -279,7 +283,7 @@ mod tests {
             assert_eq!((parse_size(&text.to_lowercase()), format_size(bytes)), (Some(bytes), text.into()));
         }
         assert_eq!(parse_size("1.5 GiB"), Some(3 << 29));
-        for wrong in ["", "0", "-1", "MiB", "1M", "16777216TiB"] {
+        for wrong in ["", "0", "-1", "MiB", "1M", "1.5", "1.5B", "16777216TiB"] {
             assert_eq!(parse_size(wrong), None, "{wrong}");
         }
     }

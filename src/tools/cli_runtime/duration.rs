@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use kv_config::parse_duration;
 
+const EXPECTED: &str = "expected a number and a unit, such as 500ms, 2s, 1.5h, 1h 30m or 7d: the largest unit first, \
+                        whole days, and no months or years";
+
 /// Parses a duration such as `500ms` or `1h 30m`. Units are case-insensitive, so `10M` is ten minutes, not months.
 pub fn duration(text: &str) -> Result<Duration, String> {
     match parse_duration(&text.to_ascii_lowercase()) {
-        None => Err("expected a number and a unit, such as 500ms, 2s, 10m, 3h or 7d".into()),
+        None => Err(EXPECTED.into()),
         Some(Duration::ZERO) => Err("must be greater than zero".into()),
         Some(duration) if duration < Duration::from_millis(1) => Err("must be at least 1ms".into()),
         Some(duration) => Ok(duration),

@@ -46,7 +46,7 @@ impl FromStr for Limit {
         match parse_size(text.strip_suffix("/s").unwrap_or(text)) {
             Some(rate) if (16 << 10..=1 << 40).contains(&rate) => Ok(Limit(NonZeroU64::new(rate))),
             _ if text.eq_ignore_ascii_case("default") => Ok(Limit(None)),
-            _ => Err("expected a whole number with a unit, from 16KiB to 1TiB, or default"),
+            _ => Err("expected a number with a unit, from 16KiB to 1TiB, or default"),
         }
     }
 }
