@@ -407,6 +407,17 @@ async fn a_dropped_bucket_returns_with_its_last_write() {
 }
 
 #[tokio::test]
+async fn a_drop_does_not_offer_an_archive_that_has_stopped() {
+    let nodes = Nodes::start_single_transactional().await;
+    cli(&nodes, "bucket set db1 transactions=true");
+    let places = r#"{"places":{"/a":{"added_ms":0,"archive":{"from_ms":0,"until_ms":1}}}}"#;
+    cli(&nodes, &format!("coord create --force {} {places}", BackupPlaces::PATH));
+    let (code, _, notes) = outcome(&nodes, "bucket drop db1 --yes");
+    assert_eq!(code, 0, "{notes}");
+    assert!(notes.contains("the archive /a is behind") && !notes.contains("restore with"), "{notes}");
+}
+
+#[tokio::test]
 async fn an_unreadable_record_of_archives_does_not_mean_that_there_is_none() {
     let nodes = Nodes::start_single_transactional().await;
     cli(&nodes, "bucket set db1 transactions=true");

@@ -104,6 +104,10 @@ impl DropBucket {
         {
             keys += page.len();
         }
+        for archive in archives(client).await?.iter().filter(|archive| has_stopped(archive)) {
+            let place = without_endpoint(&archive.place);
+            note(format_args!("warning: the archive {place} has stopped, so it cannot bring back the latest writes"));
+        }
         let more = if keys > COUNTED_KEYS_MAX { "more than " } else { "" };
         Ok(format!(
             "Drop bucket {} with {more}{} and its properties?",
@@ -125,12 +129,15 @@ impl DropBucket {
             sleep(POLL).await;
         };
         for archive in archives.iter().filter(|archive| archive.window.from_ms.is_some()) {
+            let place = without_endpoint(&archive.place);
             let end = format_ms(archive.window.until_ms);
-            note(format_args!(
-                "note: to bring it back from the archive {}, restore with --at {end} --bucket {}",
-                without_endpoint(&archive.place),
-                self.name.argument()
-            ));
+            let name = self.name.argument();
+            if archive.window.until_ms >= began_ms {
+                let options = format!("--at {end} --bucket {name}");
+                note(format_args!("note: to bring it back from the archive {place}, restore with {options}"));
+            } else {
+                note(format_args!("warning: the archive {place} is behind, and may lack the writes after {end}"));
+            }
         }
         Ok(())
     }
