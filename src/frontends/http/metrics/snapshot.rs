@@ -62,7 +62,7 @@ impl Snapshot {
             node.gateway.backup_age()
         );
         let facts = facts?;
-        let problems = problems::of_cluster(&node, &facts);
+        let problems = kv_diagnostics::problems(&facts);
         let backup_places = PlaceMetrics::of(&facts);
         let (Inspection::Status(status), Inspection::Hints(hints), Some(cluster)) = (status, hints, facts.cluster)
         else {
