@@ -410,7 +410,7 @@ async fn a_dropped_bucket_returns_with_its_last_write() {
 async fn a_drop_does_not_offer_an_archive_that_has_stopped() {
     let nodes = Nodes::start_single_transactional().await;
     cli(&nodes, "bucket set db1 transactions=true");
-    let places = r#"{"places":{"/a":{"added_ms":0,"archive":{"from_ms":0,"until_ms":1}}}}"#;
+    let places = r#"{"places":{"/a":{"added_ms":0,"pruning_failed":false,"archive":{"from_ms":0,"until_ms":1}}}}"#;
     cli(&nodes, &format!("coord create --force {} {places}", BackupPlaces::PATH));
     let (code, _, notes) = outcome(&nodes, "bucket drop db1 --yes");
     assert_eq!(code, 0, "{notes}");

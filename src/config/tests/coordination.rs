@@ -159,7 +159,8 @@ fn auto_remove_after_is_a_duration_or_never() {
     assert_eq!(after("auto_remove_after = \"never\"").unwrap(), None);
     assert_eq!(after("kind = \"zookeeper\"\nservers = \"a:1\"\nauto_remove_after = \"2h\"").unwrap(), Some(7_200_000));
     for bad in ["\"30\"", "\"999ms\"", "\"366d\"", "\"0s\"", "30"] {
-        let expected = "expected \"never\" or a duration from 1s to 365d in whole days or smaller units, the largest first, as in \"30m\"";
+        let expected = "expected \"never\" or a duration from 1s to 365d in whole days or smaller units, the largest \
+                        first, as in \"30m\"";
         let message = format!("c.toml:12: coordination.auto_remove_after: found {bad}, {expected}");
         assert_eq!(one(with(&format!("auto_remove_after = {bad}"))), message);
     }
