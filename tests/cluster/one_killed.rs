@@ -63,7 +63,8 @@ pub async fn dies_and_comes_back(mut cluster: Cluster) {
     assert!(done.behind.is_empty(), "read too old: {:?}", done.behind);
     assert!(late.is_empty(), "failed when they should not, counted from the kill: {late:#?}");
 
-    assert_eq!(lost(&client, &done.acknowledged, 2).await, [""; 0], "lost with one node down");
+    let reader = cluster.patient_client().await;
+    assert_eq!(lost(&reader, &done.acknowledged, 2).await, [""; 0], "lost with one node down");
     cluster.restart(3).await;
-    assert_eq!(lost(&client, &done.acknowledged, 3).await, [""; 0], "lost with all nodes up");
+    assert_eq!(lost(&reader, &done.acknowledged, 3).await, [""; 0], "lost with all nodes up");
 }
