@@ -27,6 +27,16 @@ const MARK: char = '\u{1e}';
 const UNITS: [&str; 9] = ["B", "KiB", "MiB", "GiB", "µs", "ms", "s", "m", "h"];
 /// Programs that the examples use and that may not be installed.
 const OPTIONAL_PROGRAMS: [&str; 2] = ["curl", "redis-cli"];
+/// On a busy machine, an unoptimized build can take seconds to hash a password or to elect the leaders of new shards.
+const NODE_SETTINGS: &str = "arbiters = 1
+limits = { handshake_timeout_ms = 60000 }
+timing = { request_timeout_ms = 30000 }
+";
+/// Starts each page's script. `kv-cli` must wait as long as the nodes do.
+const PRELUDE: &str = "exec 2>&1
+shopt -s expand_aliases
+alias kv-cli='kv-cli --timeout 30s'
+";
 
 /// A command and its expected output, or `None` if it only has to succeed.
 type Step = (String, Option<Vec<String>>);
@@ -134,9 +144,7 @@ impl Demo {
             let place =
                 format!("cluster = \"cluster.toml\"\nid = {id}\nlisten = \"{listen}\"\ndata_dir = \"node{id}\"\n");
             let listeners = format!("http = {{ listen = \"{http}\" }}\nresp = {{ listen = \"{resp}\" }}\n");
-            // A busy machine can take seconds to hash a password.
-            let tuning = "arbiters = 1\nlimits = { handshake_timeout_ms = 60000 }\n";
-            file(&format!("node{id}.toml"), place + tuning + &listeners);
+            file(&format!("node{id}.toml"), place + NODE_SETTINGS + &listeners);
         }
         let stdout = folder.path().join("stdout");
         let mut demo = Command::new(env!("CARGO_BIN_EXE_kv-server"));
@@ -163,7 +171,7 @@ impl Demo {
 
     /// Runs the steps in one shell and returns the output of each.
     fn run(&self, mut bash: Command, steps: &[Step]) -> Vec<String> {
-        let mut script = String::from("exec 2>&1\n");
+        let mut script = String::from(PRELUDE);
         for (command, expected) in steps {
             let command = self.with_ports(command);
             script += &match expected {
