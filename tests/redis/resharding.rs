@@ -12,7 +12,7 @@ use kv_test_support::process::Setup;
 use kv_test_support::programs::{Outcome, Process, run};
 use kv_test_support::resp::{Redis, Reply, leaves};
 use kv_test_support::small_disk::SmallDisk;
-use kv_test_support::wait::{until, until_true};
+use kv_test_support::wait::{until, until_ok, until_true};
 use serde_json::Value;
 
 use super::shards::{fill, scan};
@@ -206,6 +206,22 @@ async fn a_bucket_grows_to_twelve_shards_while_it_serves() {
     client.put("key0001", "new").context(&context).await.unwrap();
     assert!(client.put("key0001", "stale").context(&context).await.is_err());
     await_removals(&nodes, &[1, 2, 3], 4).await;
+}
+
+#[tokio::test]
+async fn a_shard_without_a_leader_is_not_taken_for_empty() {
+    let mut nodes = Nodes::start_sharded(3, 1, TIMING).await;
+    cli(&nodes, "bucket set db1 transactions=true n=1 shards=3");
+    // The key is in the last shard. The first one, which the command asks for indexes, keeps its leader.
+    nodes.connect(1).await.expect("SELECT 1; SET a value", "OK").await;
+    let leader = until("the last shard has a leader", async || {
+        cli_json(&nodes, "bucket shards db1")["shards"][2]["group"]["leader"].as_u64()
+    })
+    .await;
+    nodes.cluster.kill(&[leader as u32]);
+    until_ok("the coordination service has a leader", async || nodes.cluster.cli("bucket set other r=1")).await;
+    // Only the plan of a copy gives this refusal. An attempt to replace an empty bucket gives another one.
+    assert_reports(&nodes, "bucket set db1 shards=6", false, "bucket 'db1' keeps its shards");
 }
 
 #[tokio::test]

@@ -20,6 +20,8 @@ use crate::table::{Table, bytes};
 const POLL: Duration = Duration::from_millis(200);
 /// How long no node may answer before the command stops watching.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
+/// How long the command waits to learn whether the bucket is empty.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// A wait that ends sooner is not worth a line.
 const WAIT_SHOWN_MIN: Duration = Duration::from_secs(2);
 
@@ -50,7 +52,7 @@ pub async fn send(client: &Client, bucket: &str, command: ReshardCommand) -> Res
 }
 
 impl<'a> Growth<'a> {
-    /// `None` if setting the property suffices: the bucket is empty, or the nodes are too old to copy it.
+    /// `None` if the bucket is empty, so that setting the property suffices, or if the user may only try that.
     pub async fn find(
         client: &'a Client,
         bucket: &'a str,
@@ -58,7 +60,10 @@ impl<'a> Growth<'a> {
         is_forced: bool,
     ) -> Result<Option<Growth<'a>>, CliError> {
         let growth = Growth { client, bucket, shards, is_forced };
-        let Ok(running) = reports(client).await else { return Ok(None) };
+        let running = match reports(client).await {
+            Err(CliError::Client(error)) if error.is_denied() => return Ok(None),
+            result => result?,
+        };
         if running.iter().any(|report| report.bucket == bucket && report.phase < ReshardPhase::Retiring) {
             return Ok(Some(growth));
         }
@@ -70,8 +75,26 @@ impl<'a> Growth<'a> {
         if growth.report().await?.is_some_and(|report| report.phase == ReshardPhase::Retiring) {
             growth.await_retirement().await?;
         }
-        let has_keys = present.iter().any(|shard| shard.group.keys > 0);
-        Ok((has_keys || !indexes::read(client, bucket).await?.is_empty()).then_some(growth))
+        let needs_copy = growth.may_have_keys(present).await? || !indexes::read(client, bucket).await?.is_empty();
+        Ok(needs_copy.then_some(growth))
+    }
+
+    /// The report of a shard whose leader has not answered counts no keys, whatever the shard has.
+    async fn may_have_keys(&self, mut shards: Vec<ShardReport>) -> Result<bool, CliError> {
+        let deadline = Instant::now() + LEADER_WAIT_MAX;
+        loop {
+            if shards.iter().any(|shard| shard.group.keys > 0) {
+                return Ok(true);
+            }
+            if shards.iter().all(|shard| shard.group.leader.is_some()) {
+                return Ok(false);
+            }
+            if Instant::now() >= deadline {
+                return Ok(true);
+            }
+            sleep(POLL).await;
+            shards = self.present_shards().await?;
+        }
     }
 
     async fn present_shards(&self) -> Result<Vec<ShardReport>, CliError> {
