@@ -137,14 +137,25 @@ impl EraWriter {
         let mut catalog_failures = FailureLog::new("archive the buckets and the metadata".into());
         let mut head_failures = FailureLog::new("extend the window".into());
         let mut record_failures = FailureLog::new("report the window to the cluster".into());
+        let mut ending = None;
         loop {
+            let update = async {
+                match ending {
+                    None => self.update_cluster().await,
+                    Some(_) => self.catalogs.update(session).await.map(|()| None),
+                }
+            };
             // The followers write their segments meanwhile.
-            let (updated, ()) = tokio::join!(self.update_cluster(), sleep(session.settings.interval / 3));
+            let (updated, ()) = tokio::join!(update, sleep(session.settings.interval / 3));
             if session.source.has_other_cluster.get() {
                 let reason = "the servers now belong to another cluster; give that one another place";
                 return Err(self.parts.place.error(reason));
             }
-            if let Some(Some(set_back)) = catalog_failures.record(session, updated) {
+            ending = ending.or(catalog_failures.record(session, updated).flatten());
+            // Only this era's catalogs record where the previous one has ended. Without one, a reader would not know
+            // which times the clock has shown twice.
+            let has_catalog = self.catalogs.period().is_some();
+            if let Some(set_back) = ending.filter(|_| has_catalog) {
                 // The stored head may lack the idle time before the step.
                 self.heads.lock().await.request(session);
                 head_failures.record(session, self.write_head().await);

@@ -53,6 +53,21 @@ pub fn labels() -> impl Iterator<Item = String> {
 /// The keys of each bucket.
 type State = BTreeMap<String, BTreeSet<String>>;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Variant {
+    Plain,
+    /// The clock is set back again before the archiver has stored anything of a new era.
+    RapidSteps,
+    /// The archiver misses some steps.
+    Outages,
+}
+
+impl Variant {
+    fn of(seed: u64) -> Variant {
+        [Variant::Plain, Variant::RapidSteps, Variant::Outages][(seed % 3) as usize]
+    }
+}
+
 struct History<'a> {
     nodes: &'a [NodeId],
     machines: &'a [Arc<Machine>],
@@ -111,7 +126,7 @@ pub async fn run(
     };
     tokio::select! {
         biased;
-        result = history.play(&is_running, seed % 3 == 2) => result,
+        result = history.play(&is_running, Variant::of(seed)) => result,
         () = archiver => unreachable!("the archiver runs for ever"),
     }
 }
@@ -135,7 +150,8 @@ async fn create_databases(client: &Client) -> Result<(), String> {
 }
 
 impl History<'_> {
-    async fn play(&mut self, is_running: &watch::Sender<bool>, has_outages: bool) -> Result<(), String> {
+    async fn play(&mut self, is_running: &watch::Sender<bool>, variant: Variant) -> Result<(), String> {
+        let has_outages = variant == Variant::Outages;
         // Each run begins with a time that the clock shows twice, and an end of the log that is not the highest time.
         self.write().await?;
         sleep(3 * SETTLE).await;
@@ -143,6 +159,9 @@ impl History<'_> {
         sleep(SETTLE).await;
         self.write().await?;
         self.check_end().await?;
+        if variant == Variant::RapidSteps {
+            self.step_back_rapidly().await;
+        }
         for _ in 0..STEPS {
             let is_all = self.rng.random();
             match self.rng.random_range(0..6) {
@@ -184,6 +203,14 @@ impl History<'_> {
         let offset_ms = *offsets_ms.choose(&mut self.rng).unwrap();
         self.set_clocks(offset_ms);
         sleep(*[PAUSE, SETTLE, SETTLE].choose(&mut self.rng).unwrap()).await;
+    }
+
+    async fn step_back_rapidly(&mut self) {
+        for _ in 0..12 {
+            self.set_clocks(self.offset_ms - 4000);
+            sleep(PAUSE / 2).await;
+        }
+        sleep(SETTLE).await;
     }
 
     /// Adds keys to all shards.
@@ -323,4 +350,12 @@ impl History<'_> {
         }
         Ok(Ok(state))
     }
+}
+
+#[test]
+fn a_clock_that_is_set_back_rapidly_gives_no_wrong_state() {
+    let seed = 1;
+    assert!(Variant::of(seed) == Variant::RapidSteps);
+    let report = crate::run::run(crate::plan::Plan::undo(seed));
+    assert!(report.passes(), "{:?}", report.trouble);
 }
