@@ -106,7 +106,14 @@ impl Campaign {
         _ = timeout(2 * PROMISE_TIME, self.replica.log.promise.await_expiry()).await;
         // Its links to a majority are one-way or keep breaking.
         let is_unfit = is_majority(&self.replica.voters(), |id| host.rank(id.store).fitness == Fitness::Unreliable);
-        sleep(POLICY.turn(rank, is_unfit)).await;
+        // The others have had their turn before this voter's own election, which may have ended in a split vote.
+        sleep(POLICY.turn(rank, is_unfit && !self.is_candidate())).await;
+    }
+
+    /// Whether this voter has stood in the latest election of this campaign.
+    fn is_candidate(&self) -> bool {
+        let vote = self.replica.log.vote();
+        vote.leader_id.term > self.first_term && vote.leader_id.voted_for() == Some(self.replica.id)
     }
 
     /// The number of reachable voters that are fitter, or earlier in the preference list.

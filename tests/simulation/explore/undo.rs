@@ -24,7 +24,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::archive::Archive;
 use super::databases::send_until_answered;
@@ -40,6 +40,8 @@ const STEPS: usize = 8;
 const PAUSE: Duration = Duration::from_millis(300);
 /// Until all nodes have accepted a step of the clocks, and longer than two flushes must be apart.
 const SETTLE: Duration = Duration::from_secs(3);
+/// Voters that still distrust all their links after the faults defer an election by 6 seconds, but only once.
+const SLOW_ELECTION: Duration = Duration::from_secs(7);
 const SETUP_ATTEMPTS: usize = 100;
 
 const RIGHT: &str = "undo: right results";
@@ -92,7 +94,7 @@ pub async fn run(
     seed: u64,
 ) -> Result<(), String> {
     recorder.close();
-    create_databases(client).await?;
+    create_databases(client, nodes).await?;
     rewind::run(client, recorder, seed).await.map_err(|error| format!("a rewind has failed: {error}"))?;
     // This also empties the databases of the other workloads.
     send_until_answered(nodes, 0, "FLUSHALL").await?;
@@ -135,7 +137,7 @@ fn bucket(database: u32) -> String {
     format!("db{database}")
 }
 
-async fn create_databases(client: &Client) -> Result<(), String> {
+async fn create_databases(client: &Client, nodes: &[NodeId]) -> Result<(), String> {
     for (database, shards) in DATABASES {
         let properties = vec![("transactions".into(), "true".into()), ("shards".into(), shards.to_string())];
         let request = TreeRequest::SetBucket { bucket: bucket(database), properties };
@@ -146,6 +148,10 @@ async fn create_databases(client: &Client) -> Result<(), String> {
         }
     }
     sleep(SETTLE).await;
+    for (database, _) in DATABASES {
+        let answer = timeout(SLOW_ELECTION, send_until_answered(nodes, database, "DBSIZE")).await;
+        answer.map_err(|_| format!("the healthy cluster elects no leader for database {database}"))??;
+    }
     Ok(())
 }
 
