@@ -85,7 +85,7 @@ pub fn spend_time(cost: usize) -> PageResult<()> {
 /// Checks the time limits now, as before a wait for the disk, which work units do not measure.
 ///
 /// # Errors
-/// With [`PageError::time_limit`], if one is exceeded.
+/// With [`PageError::TimeLimit`], if one is exceeded.
 pub fn check_time() -> PageResult<()> {
     if is_limited() {
         return Ok(());

@@ -1,11 +1,11 @@
 //! `kv-server redis`: one durable node that takes the arguments and the configuration file of `redis-server`.
 //!
-//! 1. [`syntax`] reads the directives, and [`options`] maps them. [`unmapped`] and [`modules`] know all others.
-//! 2. The [`listeners`] are bound, and the node gets its configuration and certificates in its [`directory`]. Its
+//! 1. `syntax` reads the directives, and `options` maps them. `unmapped` and `modules` know all others.
+//! 2. The `listeners` are bound, and the node gets its configuration and certificates in its `directory`. Its
 //!    native port always requires the administrator's certificate, so only the Redis ports follow Redis's rules.
-//! 3. The [`process`] detaches if it should, and runs the [`node`].
-//! 4. Redis clients wait until it has loaded a [`dump`] and applied the settings of the [`databases`].
-//! 5. While it runs and when it stops, [`persistence`] writes dumps.
+//! 3. The `process` detaches if it should, and runs the `node`.
+//! 4. Redis clients wait until it has loaded a `dump` and applied the settings of the `databases`.
+//! 5. While it runs and when it stops, `persistence` writes dumps.
 
 mod access;
 mod databases;

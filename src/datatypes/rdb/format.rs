@@ -18,7 +18,7 @@ impl Version {
     pub const REDIS_7_4: Version = Version(12);
     /// Adds the state of `XADD IDMP`.
     pub const REDIS_8_6: Version = Version(13);
-    /// Has [short back lengths](Version::has_short_back_lengths).
+    /// Has short back lengths; see `Version::has_short_back_lengths`.
     pub const REDIS_8_8: Version = Version(14);
     pub(crate) const REDIS_8_10: Version = Version(15);
     const REDIS_8_12: Version = Version(17);

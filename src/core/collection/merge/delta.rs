@@ -1,6 +1,6 @@
 //! Deltas: the changed elements of a large mergeable collection.
 //!
-//! A [patch](crate::collection::patch) applies only to the pages that it was computed from. A delta applies to any
+//! A [patch] applies only to the pages that it was computed from. A delta applies to any
 //! version that has seen its *base*, whatever else that version has seen and however its pages are laid out. This is
 //! the causal delta-merging condition of Almeida, Shoker and Baquero, "Delta State Replicated Data Types".
 //!
