@@ -152,8 +152,8 @@ impl EraWriter {
                 return Err(self.parts.place.error(reason));
             }
             ending = ending.or(catalog_failures.record(session, updated).flatten());
-            // Only this era's catalogs record where the previous one has ended. Without one, a reader would not know
-            // which times the clock has shown twice.
+            // Only this era's catalogs record where the previous era ended. Without a catalog, a reader would not
+            // know which times the clock has shown twice.
             let has_catalog = self.catalogs.period().is_some();
             if let Some(set_back) = ending.filter(|_| has_catalog) {
                 // The stored head may lack the idle time before the step.

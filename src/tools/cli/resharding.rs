@@ -52,7 +52,7 @@ pub async fn send(client: &Client, bucket: &str, command: ReshardCommand) -> Res
 }
 
 impl<'a> Growth<'a> {
-    /// `None` if the bucket is empty, so that setting the property suffices, or if the user may only try that.
+    /// `None` if no copy is needed, or if the user lacks the permission to check. The caller then sets the property.
     pub async fn find(
         client: &'a Client,
         bucket: &'a str,
