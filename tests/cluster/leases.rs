@@ -7,23 +7,23 @@ use std::time::Duration;
 
 use kv::client::{Client, ClientError, Failure};
 use kv_coordination::local::Local;
+use kv_core::bucket::QuorumSize;
 use kv_core::id::{NodeId, StoreId};
 use kv_core::key::Key;
-use kv_core::request::Kind;
+use kv_core::request::{Kind, Operation, Options};
 use kv_core::version::{Dot, Object};
 use kv_daemon::server::Server;
 use kv_node::cluster::lease::Lease;
 use kv_node::runtime::env::{Env, Observer, Simulated};
+use kv_test_support::native::Native;
 use kv_test_support::wait::until_true;
 use kv_testing::{free_addresses, wait_until_linked};
 
 use crate::cluster::embedded;
 
-/// Enough keys that each node is the last one tried for some of them.
-const KEYS: usize = 60;
-
 pub struct Nodes {
     pub servers: Vec<Server>,
+    addresses: Vec<String>,
     leases: Vec<Lease>,
     /// Retries on another node when that is safe.
     pub client: Client,
@@ -49,8 +49,8 @@ impl Nodes {
         }
         let running = (1..).map(NodeId).zip(addresses.clone()).collect();
         wait_until_linked(&running, Duration::from_secs(30)).await.unwrap();
-        let client = Client::builder().servers(addresses).connect().await.unwrap();
-        Nodes { servers, leases, client }
+        let client = Client::builder().servers(&addresses).connect().await.unwrap();
+        Nodes { servers, addresses, leases, client }
     }
 
     pub async fn stop(self) {
@@ -72,6 +72,13 @@ fn failure<T: std::fmt::Debug>(result: Result<T, ClientError>) -> Failure {
         Err(ClientError::Failure(failure)) => failure,
         other => panic!("{other:?} is no failure of the cluster"),
     }
+}
+
+/// The failure of a strict read with R = 3 that the node at `address` coordinates.
+async fn strict_read_of_all(address: &str) -> Failure {
+    let options = Options { r: Some(QuorumSize::Count(3)), strict: true, ..Options::default() };
+    let get = Operation::Get { key: Key::bare("k") };
+    Native::connect(address).await.call(get, options).await.unwrap_err()
 }
 
 /// Runs the test and its nodes on one event loop.
@@ -123,18 +130,15 @@ fn an_owner_without_a_lease_counts_in_r_and_w_alone() {
         let short = failure(client.put("k", "3").w(3).strict().await);
         let Failure::QuorumNotMet { primaries_got, unleased, applied: true, .. } = &short else { panic!("{short}") };
         assert!(*primaries_got <= 2 && unleased[..] == [NodeId(3)], "{short}");
-        // The client tries every node, in an order that depends on the key, and returns the last node's error.
-        let mut last = vec![];
-        for i in 0..KEYS {
-            last.push(failure(client.get(format!("k{i}")).r(3).strict().await));
-        }
-        let is_told_by_itself = |failure: &&Failure| matches!(failure, Failure::RingMayBeStale { node: NodeId(3), .. });
-        let (itself, others): (Vec<_>, Vec<_>) = last.iter().partition(is_told_by_itself);
-        assert!(!itself.is_empty() && !others.is_empty(), "{last:?}");
-        for short in others {
-            let Failure::QuorumNotMet { unleased, .. } = short else { panic!("{short}") };
+
+        // Each node is asked directly, because the client's order depends on which nodes were slow recently.
+        for id in [1, 2] {
+            let short = strict_read_of_all(&nodes.addresses[id - 1]).await;
+            let Failure::QuorumNotMet { unleased, .. } = &short else { panic!("{short}") };
             assert_eq!(unleased[..], [NodeId(3)], "{short}");
         }
+        let refused = strict_read_of_all(&nodes.addresses[2]).await;
+        assert_eq!(refused, Failure::RingMayBeStale { kind: Kind::Read, node: NodeId(3), applied: false });
         nodes.stop().await;
     });
 }
