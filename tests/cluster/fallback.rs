@@ -3,6 +3,7 @@
 use kv_core::id::NodeId;
 use kv_core::key::Key;
 use kv_test_support::inspection::{hints, locate, versions};
+use kv_test_support::nodes::TIMING;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::until_true;
 use kv_wire::report::ReplicaReport;
@@ -15,7 +16,7 @@ fn key(i: usize) -> String {
 
 #[tokio::test]
 async fn its_copy_counts_is_readable_and_goes_home() {
-    let mut cluster = Cluster::start_with(Setup { nodes: 5, ..Setup::default() }).await;
+    let mut cluster = Cluster::start_with(Setup { nodes: 5, own: TIMING.into(), ..Setup::default() }).await;
     let client = cluster.client().await;
     const DOWN: NodeId = NodeId(2);
     cluster.kill(&[DOWN.0]);

@@ -6,6 +6,7 @@ use kv::client::Client;
 use kv_core::id::NodeId;
 use kv_test_support::inspection::{counter_sum, hints};
 use kv_test_support::moving::{are_where_they_belong, fill};
+use kv_test_support::nodes::TIMING;
 use kv_test_support::numbers::number;
 use kv_test_support::process::{Cluster, Setup};
 use kv_test_support::wait::until_true;
@@ -34,10 +35,11 @@ async fn delete(client: &Client, keys: &[String]) {
 
 #[tokio::test]
 async fn a_node_that_was_down_gets_everything() {
-    let mut nodes = Cluster::start_with(Setup { nodes: 4, sync: "never", ..Setup::default() }).await;
+    let mut nodes =
+        Cluster::start_with(Setup { nodes: 4, sync: "never", own: TIMING.into(), ..Setup::default() }).await;
     nodes.kill(&[DOWN]);
     nodes.wait_until_linked().await;
-    let client = nodes.client().await;
+    let client = nodes.patient_client().await;
     let keys = fill(&client, "hinted", number("KV_HINTED_KEYS").map_or(KEYS, |count| count as usize)).await;
     delete(&client, &keys).await;
 
@@ -68,11 +70,11 @@ async fn a_node_that_was_down_gets_everything() {
 
 #[tokio::test]
 async fn a_full_budget_refuses_what_is_new_and_keeps_what_is_there() {
-    let own = "[hints]\ntarget_bytes_max = 4000\n".to_string();
+    let own = format!("{TIMING}[hints]\ntarget_bytes_max = 4000\n");
     let mut nodes = Cluster::start_with(Setup { nodes: 4, sync: "never", own, ..Setup::default() }).await;
     nodes.kill(&[DOWN]);
     nodes.wait_until_linked().await;
-    let client = nodes.client().await;
+    let client = nodes.patient_client().await;
     // Two primaries are up, which satisfies w = 2 whether or not a hint is stored for the third.
     fill(&client, "refused", 500).await;
     let refused = counter_sum(&client, &OTHERS, "hints_refused").await;

@@ -42,13 +42,13 @@ async fn a_leader_that_wakes_up_is_none() {
 async fn lose_leaders(loss: Loss) {
     let losses = number("KV_LEADER_KILLS").unwrap_or(FEW);
     let mut cluster = Cluster::start().await;
-    let (ids, client) = (cluster.ids(), cluster.client().await);
+    let (ids, client) = (cluster.ids(), cluster.default_client().await);
     let began = Instant::now();
     let record = Recorder::new(Box::new(move || began.elapsed().as_micros() as Micros));
     let stop = Arc::new(AtomicBool::new(false));
     let mut writers = JoinSet::new();
     for number in 0..WRITERS {
-        let writer = Writer::new(cluster.client().await, record.clone(), number);
+        let writer = Writer::new(cluster.default_client().await, record.clone(), number);
         writers.spawn(writer.run(stop.clone()));
     }
 
@@ -68,7 +68,7 @@ async fn lose_leaders(loss: Loss) {
     stop.store(true, Ordering::Relaxed);
     let done = writers.join_all().await.into_iter().reduce(|all, one| all + one).expect("writers");
     cluster.wait_until_ready().await;
-    Writer::new(cluster.client().await, record.clone(), WRITERS).look_at_all().await;
+    Writer::new(cluster.default_client().await, record.clone(), WRITERS).look_at_all().await;
 
     let history = record.history();
     let mut without: Vec<Micros> = lost_at.iter().filter_map(|at| Some(record.next_write(*at)? - at)).collect();

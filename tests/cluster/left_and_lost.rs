@@ -23,7 +23,7 @@ const SWEEP: &str = "[transfer]\nsweep_interval_ms = 1000\n";
 async fn five() -> (Cluster, Client, Vec<String>) {
     let coordination = "auto_remove_after = \"3s\"\nsession_timeout_ms = 2000\n".into();
     let mut nodes = Cluster::start_with(Setup { sync: "never", coordination, ..Setup::default() }).await;
-    let client = nodes.client().await;
+    let client = nodes.default_client().await;
     let keys = fill(&client, "before", KEYS).await;
     for id in [DOWN, GONE] {
         assert_eq!(nodes.add_with(1, SWEEP), id);
@@ -32,7 +32,7 @@ async fn five() -> (Cluster, Client, Vec<String>) {
     }
     let (number, _) = commit(&client, &[join(DOWN), join(GONE)]).await;
     ended(&client, number).await;
-    let client = nodes.client().await;
+    let client = nodes.default_client().await;
     (nodes, client, keys)
 }
 

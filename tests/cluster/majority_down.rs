@@ -69,7 +69,7 @@ impl Gone {
 async fn go_on(nodes: u32, quorum: u8, loss: Loss) {
     let coordination = format!("session_timeout_ms = {}\n", SESSION.as_millis());
     let mut cluster = Cluster::start_with(Setup { nodes, coordination, ..Setup::default() }).await;
-    let client = cluster.client().await;
+    let client = cluster.default_client().await;
     let load = Load::start_at(quorum, &client, TASKS);
     let strict = Strict::start(&client, quorum, &GOING);
     load.goes_on().await;

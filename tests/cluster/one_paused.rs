@@ -55,7 +55,7 @@ fn figures(took: &[Duration]) -> String {
 #[tokio::test]
 async fn reads_wait_no_longer_than_the_hedge_and_repair_it_afterwards() {
     let mut cluster = Cluster::start().await;
-    let client = cluster.client().await;
+    let client = cluster.default_client().await;
     let pairs = (0..KEYS).map(|i| (key(i), "before"));
     client.multi_put(pairs).await.into_iter().for_each(|written| assert!(written.is_ok(), "{written:?}"));
 
@@ -102,7 +102,7 @@ async fn reads_wait_no_longer_than_the_hedge_and_repair_it_afterwards() {
 #[tokio::test]
 async fn a_client_turns_away_from_it() {
     let mut cluster = Cluster::start().await;
-    let client = cluster.client().await;
+    let client = cluster.default_client().await;
     for i in 0..KEYS {
         client.put(key(i), "before").w(3).await.unwrap();
     }

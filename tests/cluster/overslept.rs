@@ -23,7 +23,7 @@ async fn read(mut node: Native, strict: bool) -> Result<Answer, Failure> {
 async fn it_serves_no_strict_read_by_the_lease_that_it_had() {
     let coordination = "session_timeout_ms = 3000\n".into();
     let mut cluster = Cluster::start_with(Setup { coordination, ..Setup::default() }).await;
-    let client = cluster.client().await;
+    let client = cluster.default_client().await;
     client.put("k", "before").w(3).await.unwrap();
     let (strictly, sloppily) =
         (Native::connect(cluster.address(ASLEEP)).await, Native::connect(cluster.address(ASLEEP)).await);

@@ -54,7 +54,7 @@ async fn restore_two_voters(nodes: &mut Cluster) {
 
 async fn late_nodes_follow(coordination: &str, new_entries: u32) {
     let mut nodes = start(4, coordination).await;
-    let store = status(&nodes.client().await, 3).await.store;
+    let store = status(&nodes.default_client().await, 3).await.store;
     restore_two_voters(&mut nodes).await;
     nodes.run(1);
     nodes.run(2);
@@ -107,7 +107,7 @@ async fn followers_catch_up_with_a_leader_that_kept_running() {
     let snapshots = [1, 2, 3].map(|id| snapshot(&mut nodes, id));
     cli(&nodes, "bucket set later w=3").await;
     until_agreed(&nodes, &[1, 2, 3]).await;
-    let client = nodes.client().await;
+    let client = nodes.default_client().await;
     let kept = until("a leader", async || leader(&client, &[1, 2, 3]).await).await;
     let followers = Vec::from_iter((1..=3).filter(|id| *id != kept));
     nodes.kill(&followers);
@@ -126,13 +126,13 @@ async fn a_store_that_joined_after_the_snapshot_of_the_only_voter_is_admitted_ag
     let joiner = nodes.add(1);
     nodes.run(joiner);
     until_agreed(&nodes, &[1, joiner]).await;
-    let store = status(&nodes.client().await, joiner).await.store;
+    let store = status(&nodes.default_client().await, joiner).await.store;
     nodes.kill(&[1, joiner]);
     nodes.put_back(1, &copy);
     nodes.run(1);
     nodes.run(joiner);
     until_agreed(&nodes, &[1, joiner]).await;
-    assert_eq!(status(&nodes.client().await, joiner).await.store, store);
+    assert_eq!(status(&nodes.default_client().await, joiner).await.store, store);
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
 
-use kv::client::Client;
+use kv::client::{Builder, Client};
 use kv_core::id::NodeId;
 use kv_testing::process::ProcessCluster;
 use kv_testing::{ClusterError, free_addresses, wait_until_linked, wait_until_ready};
@@ -14,6 +14,8 @@ use rustix::process::Signal;
 
 use crate::process::{Cluster, Setup};
 use crate::wait::{until, until_ok, until_true};
+
+const PATIENCE: Duration = Duration::from_secs(60);
 
 impl Cluster {
     /// Starts three nodes with the default setup and waits until they are ready.
@@ -100,16 +102,23 @@ impl Cluster {
         ended(&mut self.running.remove(&id).unwrap(), "the node exits on its own").await
     }
 
-    /// A client configured with all nodes.
+    /// A client of all nodes that does not mistake a busy machine for a dead node.
     pub async fn client(&self) -> Client {
+        self.tolerant_builder().connect().await.unwrap()
+    }
+
+    /// Like [`Cluster::client`], with a long request timeout.
+    pub async fn patient_client(&self) -> Client {
+        self.tolerant_builder().timeout(PATIENCE).connect().await.unwrap()
+    }
+
+    /// A client with the default settings, which turns away from a paused node.
+    pub async fn default_client(&self) -> Client {
         Client::connect(self.addresses.values()).await.unwrap()
     }
 
-    /// A client with long timeouts, so that it does not mistake a busy machine for a dead node.
-    pub async fn patient_client(&self) -> Client {
-        let patience = Duration::from_secs(60);
-        let builder = Client::builder().servers(self.addresses.values()).timeout(patience).dead_after(patience);
-        builder.connect().await.unwrap()
+    fn tolerant_builder(&self) -> Builder {
+        Client::builder().servers(self.addresses.values()).dead_after(PATIENCE)
     }
 
     /// Waits until the running nodes are connected to each other and see the rest as down.
