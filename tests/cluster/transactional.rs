@@ -182,6 +182,33 @@ async fn join_leave_and_replace_move_the_group() {
 }
 
 #[tokio::test]
+async fn a_change_of_kind_or_shards_applies_the_other_properties_only_if_it_succeeds() {
+    let nodes = Nodes::start(3).await;
+    let http = nodes.http(1);
+    let set = async |body: &str| http.ask("PUT", "/buckets/db1/props", JSON, body).await.status;
+    let properties = || cli_json(&nodes, "bucket get db1")["properties"].take();
+    cli(&nodes, "bucket set db1 transactions=true");
+    let mut redis = nodes.connect(1).await;
+    redis.expect("SELECT 1; SET key value", "OK").await;
+
+    let before = properties();
+    assert_reports(&nodes, "bucket set db1 transactions=false n=1 max_bytes=1", false, "not empty");
+    assert_eq!(properties(), before);
+    assert_eq!(set(r#"{"props":{"shards":2,"max_bytes":1}}"#).await, 400);
+    assert_eq!(properties(), before);
+
+    redis.expect("DEL key", "1").await;
+    assert_eq!(set(r#"{"props":{"shards":2,"max_bytes":1000}}"#).await, 204);
+    let sharded = properties();
+    assert!(sharded["shards"] == 2 && sharded["max_bytes"] == 1000, "{sharded}");
+    assert_reports(&nodes, "bucket set db1 transactions=false shards=2", false, "needs transactions=true");
+    assert_eq!(properties(), sharded);
+    cli(&nodes, "bucket set db1 transactions=false n=2");
+    let ordinary = properties();
+    assert!(ordinary["transactions"] == false && ordinary["n"] == 2, "{ordinary}");
+}
+
+#[tokio::test]
 async fn recovery_from_a_lost_majority_keeps_the_data_of_the_survivor() {
     let (mut nodes, client, keys) = filled().await;
     client.put(&keys[0], "last").w(3).await.unwrap();

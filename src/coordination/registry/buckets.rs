@@ -113,8 +113,9 @@ pub async fn store_ordinary_choices(session: &dyn Session, view: &View, configur
 }
 
 /// Updates a bucket's properties and returns all of them. Increments the ring epoch unless nothing changes.
-/// A change of `transactions` or `shards` only begins here. The nodes then finish or revert it. A database that
-/// is created on demand needs no such step, and is created by any update, including an empty one.
+/// A change of `transactions` or `shards` only begins here. The nodes then finish or revert it. If it closes groups,
+/// the other changes are only validated, and need a second update afterwards. A database that is created on demand
+/// needs no such step, and is created by any update, including an empty one.
 ///
 /// # Errors
 /// [`Error::Invalid`] for unsatisfiable quorums, and for raising `n`, since the added replicas would have no data.
@@ -157,9 +158,7 @@ pub async fn update_bucket(
         let mut settings = changes.apply(before.clone(), before.transactions || is_new);
         let becomes_ordinary = before.transactions && changes.transactions() == Some(false);
         if becomes_ordinary {
-            // Refuse invalid changes now, but keep those that need an ordinary bucket for a second update.
-            let ordinary = changes.apply(before.with_transactions(false), false);
-            check(name, &BucketSettings { shards: 1, ..ordinary }, cluster.replication)?;
+            check(name, &changes.apply(before.with_transactions(false), false), cluster.replication)?;
             settings = settings.with_transactions(true);
             // Another number would ask for new groups once these have closed.
             settings.shards = before.shards;
@@ -176,6 +175,10 @@ pub async fn update_bucket(
                 format!("bucket '{name}' is about to delete its former shards; retry in some seconds")
             };
             return Err(Error::Invalid { reason });
+        }
+        // The nodes may revert the change, but could not undo the effects of other properties, such as eviction.
+        if !is_new && (becomes_ordinary || settings.shards != before.shards) {
+            settings = BucketSettings { shards: settings.shards, ..before.clone() };
         }
         let groups = if is_new {
             Some(ring.value.new_groups(name, &settings, first_phase))

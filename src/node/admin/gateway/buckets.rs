@@ -69,19 +69,20 @@ impl Gateway {
         if bucket == DEFAULT_BUCKET {
             Box::pin(self.add_databases(session, &before, &changes)).await?;
         }
-        let set = registry::update_bucket(session, bucket, &changes).await;
-        let set = set.map_err(|error| self.registry_failure(error))?;
-        let (view, settings) = match transactions.or(changes.shards().map(|_| set.transactions)) {
-            Some(true) => (self.await_mode(session, bucket, set.shards.into()).await?, set.with_transactions(true)),
-            Some(false) => {
-                self.await_mode(session, bucket, 0).await?;
-                // Only now can the bucket have the properties that exclude transactions.
-                let set = registry::update_bucket(session, bucket, &changes).await;
-                let set = set.map_err(|error| self.registry_failure(error))?;
-                (self.view(session).await?, set)
-            }
-            None => (self.view(session).await?, set),
+        let update = async || {
+            registry::update_bucket(session, bucket, &changes).await.map_err(|error| self.registry_failure(error))
         };
+        let mut settings = update().await?;
+        let mut view = match transactions.or(changes.shards().map(|_| settings.transactions)) {
+            Some(true) => self.await_mode(session, bucket, settings.shards.into()).await?,
+            Some(false) => self.await_mode(session, bucket, 0).await?,
+            None => self.view(session).await?,
+        };
+        // The first update has left out the other properties if it closed groups.
+        if changes.apply(settings.clone(), transactions.unwrap_or(settings.transactions)) != settings {
+            settings = update().await?;
+            view = self.view(session).await?;
+        }
         let bucket = BasicProperties::from(&settings);
         Ok(TreeAnswer::BucketSet { epoch: view.ring.epoch, replication: view.cluster.replication, bucket })
     }
