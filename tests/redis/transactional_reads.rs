@@ -102,3 +102,21 @@ async fn a_leader_that_was_paused_with_a_lease_returns_no_stale_value() {
     nodes.cluster.resume(leader);
     assert_eq!(redis.reply().await.unwrap().to_string(), "\"new\"");
 }
+
+#[tokio::test]
+async fn stale_reads_work_after_a_request_has_failed_without_a_leader() {
+    let mut nodes = prepare(PLAIN);
+    nodes.run_all().await;
+    let survivor = nodes.healthy_leader(0).await;
+    nodes.connect(survivor).await.expect("SET key v", "OK").await;
+    nodes.cluster.kill(&Vec::from_iter((1..=3).filter(|id| *id != survivor)));
+
+    let http = nodes.http(survivor);
+    let path = "/buckets/default/keys/key";
+    assert_ne!(http.get(&format!("{path}?r=2&timeout=300")).await.status, 200);
+    assert_eq!(http.get(&format!("{path}?r=1")).await.text(), "v");
+    assert_ne!(http.ask("PUT", &format!("{path}?timeout=300"), &[], "new").await.status, 204);
+    for _ in 0..3 {
+        assert_eq!(http.get(&format!("{path}?r=1")).await.text(), "v");
+    }
+}

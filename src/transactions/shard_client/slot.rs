@@ -183,15 +183,17 @@ impl RequestSlot {
         request.mode = if interrupt.is_some() { WaitMode::Wait } else { WaitMode::Run };
         let was_pending = self.begin(&mut request, kind)?;
 
-        // After a request with an unknown outcome, only the leader's queue keeps the slot's order.
-        let may_skip_queue = kind == Kind::Read && interrupt.is_none() && !was_pending;
+        // After a request with an unknown outcome, only the leader's queue keeps the slot's order. A stale read needs
+        // no such order, and must work without a leader.
+        let may_skip_queue = kind == Kind::Read && interrupt.is_none();
         let local_read = if may_skip_queue && requirements.may_be_stale {
             Box::pin(group.read_locally(&request)).await
-        } else if may_skip_queue && requirements.has_read_lease {
+        } else if may_skip_queue && requirements.has_read_lease && !was_pending {
             group.read_under_lease(&request)
         } else {
             None
         };
+        let is_local = local_read.is_some();
         let executed = match local_read {
             Some(executed) => executed,
             None => {
@@ -209,7 +211,7 @@ impl RequestSlot {
                 Delivery::new(group, request, kind, deadline, interrupt, &self.has_unsettled_write).run().await?
             }
         };
-        self.end(was_pending);
+        self.end(was_pending, is_local);
         self.replies_of(executed, requirements.replicas)
     }
 
@@ -274,10 +276,10 @@ impl RequestSlot {
 
     /// Call it once the request has its answer.
     #[inline]
-    fn end(&self, was_pending: bool) {
+    fn end(&self, was_pending: bool, is_local: bool) {
         let client = &self.group.client;
-        // A read-only leader does not settle the slot's earlier requests.
-        if !was_pending || client.tracker.read_only_leader().is_none() {
+        // Neither a local read nor a read-only leader settles the slot's earlier requests.
+        if !was_pending || !is_local && client.tracker.read_only_leader().is_none() {
             lock(&client.slots).is_pending[self.number as usize] = false;
         }
         self.reading.store(0, Ordering::Relaxed);
