@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use kv_test_support::cli::{Cli, assert_reports, cli, cli_json};
 use kv_test_support::files;
-use kv_test_support::inspection::{cluster, roles};
+use kv_test_support::inspection::{cluster, leader, roles};
 use kv_test_support::moving::is_known;
 use kv_test_support::nodes::Nodes;
 use kv_test_support::process::{Cluster, Setup};
+use kv_test_support::programs::run;
 use kv_test_support::wait::{until, until_ok};
 use serde_json::{Value, json};
 
@@ -134,4 +135,16 @@ async fn the_only_voter_stays_until_its_successor_votes() {
     assert!(nodes.wait_for_end(1).await.success());
     let client = nodes.patient_client().await;
     until_ok("the metadata can change", async || client.set_bucket("other", [("conflict", "lww")]).await).await;
+}
+
+#[tokio::test]
+async fn a_coordination_leader_without_a_majority_is_not_reported_as_one() {
+    let mut nodes = Nodes::start(3).await;
+    let client = nodes.cluster.patient_client().await;
+    let survivor = until("the voters agree on a leader", async || leader(&client, &[1, 2, 3]).await).await;
+    nodes.cluster.kill(&Vec::from_iter((1..=3).filter(|id| *id != survivor)));
+
+    nodes.http(survivor).until_answers("/metrics", 200, "kv_coordination_leader_known 0").await;
+    let (_, status, _) = run(&mut nodes.cli(&["cluster", "status"]));
+    assert!(status.contains("coordination: no leader"), "{status}");
 }

@@ -1,5 +1,6 @@
 //! Gauges that are computed at scrape time, in addition to those in [`kv_node::stats`].
 
+use kv_diagnostics::advice::has_leader;
 use kv_node::stats::storage::resident_bytes;
 use kv_wire::list::KeyCount;
 use kv_wire::report::ServiceReport;
@@ -60,8 +61,8 @@ pub const GAUGES: [DerivedGauge; 26] = [
         Some(s.cluster.lease.left_ms as f64 / 1e3)
     }),
     gauge("kv_coordination_leader_known", "Whether the coordination service has a leader.", |s| {
-        let ServiceReport::Nookeeper(service) = s.cluster.service.as_ref()? else { return None };
-        number(service.leader.is_some())
+        let ServiceReport::Nookeeper(_) = s.cluster.service.as_ref()? else { return None };
+        number(has_leader(&s.cluster))
     }),
     gauge("kv_coordination_revision", "Latest revision of the coordination service.", |s| {
         let ServiceReport::Nookeeper(service) = s.cluster.service.as_ref()? else { return None };

@@ -104,7 +104,8 @@ fn service(report: &ClusterReport) -> String {
     match &report.service {
         None => "coordination: provided by the embedding application; no status available".into(),
         Some(ServiceReport::Nookeeper(service)) => {
-            let leader = service.leader.map_or("no leader".into(), |leader| format!("leader node {leader}"));
+            let leader = service.leader.filter(|_| has_leader(report));
+            let leader = leader.map_or("no leader".into(), |leader| format!("leader node {leader}"));
             let mut voters: Vec<_> = service.voters.iter().map(|voter| voter.node).collect();
             voters.cold_sort();
             format!(
