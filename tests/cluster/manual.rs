@@ -30,7 +30,7 @@ const OPTIONAL_PROGRAMS: [&str; 2] = ["curl", "redis-cli"];
 /// On a busy machine, an unoptimized build can take seconds to hash a password or to elect the leaders of new shards.
 const NODE_SETTINGS: &str = "arbiters = 1
 limits = { handshake_timeout_ms = 60000 }
-timing = { request_timeout_ms = 30000 }
+timing = { request_timeout_ms = 30000, peer_timeout_ms = 10000 }
 ";
 /// Starts each page's script. `kv-cli` must wait as long as the nodes do.
 const PRELUDE: &str = "exec 2>&1

@@ -117,7 +117,9 @@ impl Transactions {
             return None;
         }
         let request = encode(&Envelope::Resharding { bucket: bucket.clone(), checks_disk });
-        decode(&self.services.call(0, store, request, TIMEOUT).await?).ok()
+        // Only a plan checks the disks, and an operator's command fails if a node is slow to answer it.
+        let timeout = if checks_disk { TIMEOUT.max(self.patience() / 3) } else { TIMEOUT };
+        decode(&self.services.call(0, store, request, timeout).await?).ok()
     }
 
     pub(super) async fn survey(&self, bucket: &Bytes, checks_disk: bool) -> Survey {
