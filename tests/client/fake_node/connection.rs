@@ -33,6 +33,8 @@ async fn serve(stream: Stream, state: Arc<State>) {
     let Ok(Some(hello)) = reader.read_one::<Hello>().await else { return };
     if state.mute.load(Ordering::SeqCst) {
         return std::future::pending().await;
+    } else if !state.goodbye.borrow().is_empty() {
+        return;
     }
     let welcome = match hello.agree(CLUSTER) {
         Err(refusal) => Welcome::Refused(refusal),

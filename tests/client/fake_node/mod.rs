@@ -186,7 +186,7 @@ impl FakeNode {
         self.task.abort();
     }
 
-    /// It says goodbye to all connections.
+    /// Says goodbye to all connections, and closes new ones like a node that is stopping.
     pub fn say_goodbye(&self, reason: &str) {
         self.state.goodbye.send_replace(reason.into());
     }
