@@ -170,6 +170,7 @@ impl<'a> Planner<'a> {
     /// Continues a refusal that a running archiver may resolve.
     pub(crate) fn stopped_advice(&self, era: &Era) -> &'static str {
         match self.present_ms.is_none() && era.number == self.last_era().number {
+            true if !era.index.damage.is_empty() => "\nThe archive is damaged; start its archiver once with --full.",
             true => "\nIf its archiver has stopped, start it and try again; it catches up from the nodes' logs.",
             false => "",
         }

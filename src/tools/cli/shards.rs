@@ -68,7 +68,8 @@ impl Shards {
         let mut shards = groups::shard_reports(&client).await?;
         shards.retain(|shard| Some(shard.group.bucket.as_str()) == self.name.as_text());
         let Some(total) = GroupReport::totals(&shards).pop() else {
-            return Err(CliError::Usage(format!("bucket {} is not transactional, so it has no shards", self.name)));
+            let reason = "it is not transactional, or it is a Redis database before its first write";
+            return Err(CliError::Usage(format!("bucket {} has no shards: {reason}", self.name)));
         };
         let (cross_slot, are_all_up) = count_cross_slot(&client, &total.bucket).await?;
         let mut running = resharding::reports(&client).await?;
