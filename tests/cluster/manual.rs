@@ -30,8 +30,10 @@ const OPTIONAL_PROGRAMS: [&str; 2] = ["curl", "redis-cli"];
 /// On a busy machine, an unoptimized build can take seconds to hash a password or to elect the leaders of new shards.
 const NODE_SETTINGS: &str = "arbiters = 1
 limits = { handshake_timeout_ms = 60000 }
-timing = { request_timeout_ms = 30000, peer_timeout_ms = 10000 }
+timing.request_timeout_ms = 30000
 ";
+/// For a page that pauses no node, and so does not rely on the default.
+const SLOW_PEERS: &str = "timing.peer_timeout_ms = 10000\n";
 /// Starts each page's script. `kv-cli` must wait as long as the nodes do.
 const PRELUDE: &str = "exec 2>&1
 shopt -s expand_aliases
@@ -123,7 +125,7 @@ struct Demo {
 }
 
 impl Demo {
-    async fn start() -> Demo {
+    async fn start(extra_settings: &str) -> Demo {
         let folder = tempfile::tempdir().unwrap();
         let free = free_addresses(10).unwrap();
         let port = |address: &String| address.rsplit(':').next().unwrap().to_string();
@@ -144,7 +146,7 @@ impl Demo {
             let place =
                 format!("cluster = \"cluster.toml\"\nid = {id}\nlisten = \"{listen}\"\ndata_dir = \"node{id}\"\n");
             let listeners = format!("http = {{ listen = \"{http}\" }}\nresp = {{ listen = \"{resp}\" }}\n");
-            file(&format!("node{id}.toml"), place + NODE_SETTINGS + &listeners);
+            file(&format!("node{id}.toml"), place + NODE_SETTINGS + extra_settings + &listeners);
         }
         let stdout = folder.path().join("stdout");
         let mut demo = Command::new(env!("CARGO_BIN_EXE_kv-server"));
@@ -211,7 +213,7 @@ async fn check_page(name: &str) {
         let Some(installed) = libraries::libraries() else { return };
         libraries::command("bash", &installed)
     };
-    let demo = Demo::start().await;
+    let demo = Demo::start(if page.contains("signal STOP") { "" } else { SLOW_PEERS }).await;
     for (path, code) in files {
         fs::write(demo.folder.path().join(path), demo.with_ports(code)).unwrap();
     }
