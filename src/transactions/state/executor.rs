@@ -88,6 +88,9 @@ pub struct Executor<R> {
     first_read: Option<usize>,
     reply_bytes: usize,
     replies: BytesMut,
+    /// Whether blocked requests run between two steps of another request. Their messages then leave with that one,
+    /// which keeps all in order.
+    is_between_steps: bool,
     /// When the requests of the current run must stop.
     turn_end: Duration,
     /// After a slow request, cleanup may run until then, so that its share of the time does not vanish.
@@ -126,6 +129,7 @@ impl<R: Requester> Executor<R> {
             first_read: None,
             reply_bytes: 0,
             replies: BytesMut::new(),
+            is_between_steps: false,
             turn_end: Duration::ZERO,
             cleanup_until: Duration::ZERO,
             read_error: None,
@@ -264,10 +268,8 @@ impl<R: Requester> Executor<R> {
         while !is_spent() && self.may_continue() {
             if self.transaction.evictor.is_behind(&self.transaction.header.totals) && !self.is_closed() {
                 self.evict();
-            } else if let Some(key) = self.waiters.ready.pop_front() {
-                if !self.serve_waiters(&key) {
-                    self.waiters.ready.push_front(key);
-                }
+            } else if !self.waiters.ready.is_empty() {
+                self.serve_next_ready_key();
             } else {
                 if warmed_jobs == 0 {
                     warmed_jobs = self.warm_up_queue();
@@ -390,16 +392,21 @@ impl<R: Requester> Executor<R> {
         Ok(recorded.filter(|(request, _)| *request == attempt.request()).map(|(_, replies)| replies))
     }
 
-    /// Runs the first step, and the next ones until a limit is reached or blocked requests must be served. The origin
-    /// sends the rest again, which puts it behind the requests of other connections.
+    /// Runs the first step, and the next ones until a limit is reached. The origin sends the rest again, which puts it
+    /// behind the requests of other connections.
     fn execute(&mut self, origin: StoreId, request: &LeaderRequest) -> Result<RunResult, Abort> {
         debug_assert!(self.replies.is_empty(), "a request must not get the replies of another");
-        self.release_messages();
+        if !self.is_between_steps {
+            self.release_messages();
+        }
         let (client, mut has_effects) = (request.tracker.map(|tracker| (origin, tracker)), false);
         let start_bytes = self.transaction.header.totals.bytes;
         let mut steps = Strings(request.steps.clone());
         for index in 0.. {
             let Some(step) = steps.next() else { break };
+            if index > 0 && !self.waiters.ready.is_empty() && self.transaction.ready_key.is_none() {
+                self.serve_waiters_between_steps();
+            }
             let has_outgrown = || self.transaction.evictor.has_outgrown(start_bytes, &self.transaction.header.totals);
             if index > 0 && !(self.waiters.ready.is_empty() && self.may_continue() && !has_outgrown()) {
                 break;
@@ -428,6 +435,28 @@ impl<R: Requester> Executor<R> {
             self.transaction.layers.lock().put(request.attempt.entry_for_replies(&key, &replies));
         }
         Ok(RunResult::Replied(replies))
+    }
+
+    /// Serves the blocked requests that a step has woken, before the next step of its request. Ending the request
+    /// instead would cost a pipeline one commit for each of them.
+    fn serve_waiters_between_steps(&mut self) {
+        let replies = std::mem::take(&mut self.replies);
+        self.is_between_steps = true;
+        while !is_spent() && self.may_continue() && self.serve_next_ready_key() {}
+        self.is_between_steps = false;
+        self.replies = replies;
+        // Their outcomes have taken the dependency of the interrupted request.
+        self.transaction.depend_on_open_batch();
+    }
+
+    /// Returns `false` if no key is ready, or its requests could not all be served.
+    fn serve_next_ready_key(&mut self) -> bool {
+        let Some(key) = self.waiters.ready.pop_front() else { return false };
+        let is_done = self.serve_waiters(&key);
+        if !is_done {
+            self.waiters.ready.push_front(key);
+        }
+        is_done
     }
 
     /// Serves the requests that wait for `key`, oldest first. Returns `false` if it must be called again.
@@ -564,7 +593,7 @@ impl<R: Requester> Executor<R> {
     }
 
     fn finish(&mut self, LeaderJob { request, requester, .. }: LeaderJob<R>, outcome: Outcome) {
-        let messages = std::mem::take(&mut self.transaction.messages);
+        let messages = if self.is_between_steps { vec![] } else { std::mem::take(&mut self.transaction.messages) };
         let mut finished =
             Finished { replicas: request.replicas, ..Finished::in_batch(Some(requester), outcome, messages) };
         if finished.messages.is_empty() && finished.replicas == 0 {
