@@ -16,6 +16,7 @@ use kv_core::shard::{Resharding, Shard, ShardSpec};
 use kv_node::NodeHandle;
 use kv_node::cluster::view::RingView;
 use kv_node::groups::Services;
+use kv_node::repair::transfer::Watched;
 use kv_node::runtime::env::{Purpose, now};
 use kv_node::runtime::tasks;
 use rand::Rng;
@@ -31,6 +32,8 @@ const YIELD_POLL: Duration = Duration::from_millis(20);
 /// For messages that the receiver answers at once. The links detect a dead peer sooner.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 pub const IDLE_INTERVAL: Duration = Duration::from_secs(2);
+/// That of any other group.
+pub const TICK: Duration = Duration::from_millis(100);
 
 pub struct Host {
     pub services: Arc<Services>,
@@ -216,6 +219,17 @@ impl Host {
     /// The time until the next multiple of `interval`. Groups that wake together share their system calls.
     pub fn until_tick(&self, interval: Duration) -> Duration {
         interval - Duration::from_millis((self.node().env.uptime().as_millis() % interval.as_millis()) as u64)
+    }
+
+    /// Waits for a change of the cluster, or returns `false` if the node stops. Each new database is such a change, and
+    /// wakes the tasks of all others, so a burst of changes wakes a task of an only node once in a [`TICK`].
+    pub async fn until_cluster_changes(&self, presence: &mut Watched) -> bool {
+        let began = now();
+        let is_running = presence.changed().await.is_ok();
+        if self.is_only_node() && began.elapsed() < TICK {
+            tokio::time::sleep(self.until_tick(TICK)).await;
+        }
+        is_running
     }
 
     /// Nothing more joins a message of log entries or snapshot data that has this size.

@@ -68,7 +68,7 @@ pub async fn drive(host: Arc<Host>) {
             log::info!("bucket {}: cannot update its groups, will retry: {error}", host.bucket_name());
         }
         let delay = if !has_work && host.is_only_node() { host.until_tick(IDLE_INTERVAL) } else { RETRY_DELAY };
-        if let Ok(Err(_)) = timeout(delay, presence.changed()).await {
+        if timeout(delay, host.until_cluster_changes(&mut presence)).await == Ok(false) {
             return;
         }
     }

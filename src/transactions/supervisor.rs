@@ -20,7 +20,7 @@ use tokio::time::sleep;
 
 use self::placement::FormerReplicas;
 use crate::group::Group;
-use crate::host::{Host, IDLE_INTERVAL, Task};
+use crate::host::{Host, IDLE_INTERVAL, TICK, Task};
 use crate::leadership::Leadership;
 use crate::raft::snapshot::Reader;
 use crate::raft::storage::{CREATED, Identity, Storage};
@@ -30,7 +30,6 @@ use crate::rescue::numbers_after;
 use crate::resharding::{copier, driver};
 use crate::{election, lifecycle, quota, repair};
 
-const TICK: Duration = Duration::from_millis(100);
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
 
 struct Supervisor {
@@ -126,7 +125,7 @@ impl Supervisor {
                 () = tick => {}
                 Ok(()) = role.changed() => {}
                 () = replica.machine.await_applied(next_index), if is_idle || self.is_starting() => {}
-                Ok(()) = presence.changed(), if is_idle => {}
+                true = self.host.until_cluster_changes(&mut presence), if is_idle => {}
             }
         }
         Ok(())

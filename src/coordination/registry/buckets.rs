@@ -85,8 +85,14 @@ pub(super) async fn read_all(session: &dyn Session, ring: &RingRecord) -> Result
 /// The epoch of the latest change that any node can have seen.
 #[boxed]
 pub async fn latest_epoch(session: &dyn Session) -> Result<Epoch, Error> {
+    /// Skipping the other fields of a ring with many groups is much faster than decoding them.
+    #[derive(serde::Deserialize)]
+    struct RingEpoch {
+        epoch: Epoch,
+    }
+
     session.sync().await?;
-    let ring = access::read::<RingRecord>(session, &paths::path(paths::RING)?).await?;
+    let ring = access::read::<RingEpoch>(session, &paths::path(paths::RING)?).await?;
     Ok(ring.ok_or(Error::NotFounded)?.value.epoch)
 }
 
