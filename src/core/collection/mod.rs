@@ -48,7 +48,7 @@ pub use garbage::garbage_due_ms;
 pub use paged::PagedCollection;
 pub use root::{Collection, Reservation, is_reduction};
 use serde::{Deserialize, Serialize};
-pub use typed::{End, Member, ORDERED_LEN_MAX, ScoredMember};
+pub use typed::{End, Member, ORDERED_LEN_MAX, ScoredMember, member_hash};
 
 use super::id::NodeId;
 use super::key::Key;

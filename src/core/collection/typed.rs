@@ -43,8 +43,15 @@ pub struct Member<'a>(pub(super) Item<'a>);
 
 impl<'a> Member<'a> {
     /// The field or member.
+    #[inline]
     pub fn name(self) -> &'a [u8] {
         name_of(self.0.key)
+    }
+
+    /// See [`member_hash`].
+    #[inline]
+    pub fn hash(self) -> u32 {
+        self.0.key.first_chunk().map_or(0, |hash| u32::from_be_bytes(*hash))
     }
 
     /// In a hash.
@@ -58,6 +65,7 @@ impl<'a> Member<'a> {
     }
 }
 
+#[inline]
 pub(super) fn name_of(key: &[u8]) -> &[u8] {
     key.get(HASH_BYTES..).unwrap_or_default()
 }
@@ -74,8 +82,14 @@ pub(super) fn score_keys<'a>(items: impl Iterator<Item = Item<'a>>) -> Vec<Vec<u
     keys
 }
 
+/// The members of a hash, set or sorted set are stored in the order of this number, and then of their names.
+#[inline]
+pub fn member_hash(name: &[u8]) -> u32 {
+    (xxh3_64(name) >> u32::BITS) as u32
+}
+
 pub(super) fn member_key(name: &[u8]) -> Vec<u8> {
-    [&xxh3_64(name).to_be_bytes()[..HASH_BYTES], name].concat()
+    [&member_hash(name).to_be_bytes(), name].concat()
 }
 
 pub(super) fn join_field(number: u64, value: &[u8]) -> Vec<u8> {
@@ -130,7 +144,7 @@ impl Collection {
         self.remove(Index::Elements, position..position + 1).map(|()| true)
     }
 
-    /// The members at these positions, in an arbitrary but stable order.
+    /// The members at these positions, in the order of [`member_hash`].
     pub fn members(&self, range: Range<usize>) -> PageResult<Vec<Member<'_>>> {
         if self.hidden.len > 0 {
             return self.live_fields(range);
@@ -161,11 +175,10 @@ impl Collection {
     pub fn scan_members(&self, cursor: u64, count: usize) -> PageResult<(Vec<Member<'_>>, u64)> {
         let Ok(cursor) = u32::try_from(cursor) else { return Ok((vec![], 0)) };
         let (start, _) = self.search(Index::Elements, &cursor.to_be_bytes())?;
-        let hash = |item: Item| item.key.first_chunk().map_or(0, |hash| u32::from_be_bytes(*hash));
         let (mut members, mut next) = (self.new_list::<Member>(count)?, 0);
         self.scan(Index::Elements, start..self.stored_len(), false, |item| {
-            if members.len() >= count && members.last().is_some_and(|last| hash(last.0) != hash(item)) {
-                next = hash(item).into();
+            if members.len() >= count && members.last().is_some_and(|last| last.hash() != Member(item).hash()) {
+                next = Member(item).hash().into();
                 return Break(());
             }
             members.push(Member(item));

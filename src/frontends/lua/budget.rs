@@ -97,6 +97,18 @@ pub(super) fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
+/// Like [`thread_cpu_time`], as of the last tick of [`wall_time`]. Its system call takes longer than a short script.
+pub(super) fn coarse_cpu_time() -> Duration {
+    thread_local! {
+        static WALL_AND_CPU_TIME: Cell<(Duration, Duration)> = const { Cell::new((Duration::ZERO, Duration::ZERO)) };
+    }
+    let now = wall_time();
+    if WALL_AND_CPU_TIME.get().0 != now {
+        WALL_AND_CPU_TIME.set((now, thread_cpu_time()));
+    }
+    WALL_AND_CPU_TIME.get().1
+}
+
 /// This may be read at every step. Linux's coarse clock is several times cheaper, and a few milliseconds late at most.
 fn wall_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::MonotonicCoarse)).unwrap_or_default()
@@ -120,7 +132,7 @@ impl Meter {
     pub fn start(&self, budget: &Budget) -> Duration {
         self.steps.set(budget.steps);
         self.reply_bytes.set(budget.reply_bytes);
-        self.cpu_deadline.set(thread_cpu_time() + budget.cpu_time);
+        self.cpu_deadline.set(coarse_cpu_time() + budget.cpu_time);
         self.wall_deadline.set(wall_time() + budget.cpu_time);
         self.check_interval.set(CHECK_INTERVAL_MAX);
         self.exceeded.set(None);

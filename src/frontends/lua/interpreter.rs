@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_resp::{Protocol, Reply};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::budget::{Budget, Limit, MEMORY_BYTES_MAX, thread_cpu_time};
+use super::budget::{Budget, Limit, MEMORY_BYTES_MAX, coarse_cpu_time};
 use super::pool::POOL;
 use super::retention::Retention;
 use super::run_state::RunState;
@@ -153,7 +153,7 @@ fn metered<T>(
         lua.meter().start(&Budget::brief());
     }
     *slot = (status != Err(Limit::Memory) && interpreter.clean()).then_some(interpreter);
-    budget.cpu_time = cpu_deadline.saturating_sub(thread_cpu_time());
+    budget.cpu_time = cpu_deadline.saturating_sub(coarse_cpu_time());
     budget.is_exceeded |= status.is_err();
     status.map_err(limit_reply)?;
     result.map_err(error_reply)

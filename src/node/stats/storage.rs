@@ -45,16 +45,15 @@ impl Stats {
 
 /// `None` without Linux's `/proc`.
 pub fn resident_bytes() -> Option<u64> {
-    process_size("VmRSS:")
+    resident_and_peak_bytes().map(|(resident, _)| resident)
 }
 
-/// The highest value of [`resident_bytes`] so far.
-pub fn peak_resident_bytes() -> Option<u64> {
-    process_size("VmHWM:")
-}
-
-fn process_size(field: &str) -> Option<u64> {
+/// Like [`resident_bytes`], with its highest value so far.
+pub fn resident_and_peak_bytes() -> Option<(u64, u64)> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let kib = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next());
-    Some(kib?.parse::<u64>().ok()? << 10)
+    let bytes = |field| {
+        let kib = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next());
+        Some(kib?.parse::<u64>().ok()? << 10)
+    };
+    bytes("VmRSS:").zip(bytes("VmHWM:"))
 }

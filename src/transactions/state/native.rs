@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::abort::Abort;
 use super::indexes::Definitions;
 use super::keys;
+use super::layer::SCAN_STEP;
 use super::layers::SCAN_BYTES_MAX;
 use super::loaded::Loaded;
 use super::locks::Transfer;
@@ -357,7 +358,7 @@ fn list(request: &ListRequest, transaction: &mut Transaction) -> Result<ListPage
     transaction.await_interrupted_moves()?;
     'page: while let Some(cursor) = next.take_if(|next| next.partition == partition) {
         let found;
-        (found, next) = transaction.list(&cursor, &request.prefix)?;
+        (found, next) = transaction.list(&cursor, &request.prefix, SCAN_STEP)?;
         for (name, record) in found {
             read_bytes += record.value.len();
             let context = request.values.then(|| context_of(group, record.version).encode(&transaction.key(&name)));

@@ -96,7 +96,7 @@ fn execute(_: &Bytes, step: Bytes, transaction: &mut Transaction, out: &mut Byte
                 let mut next = Some(Cursor::START);
                 while let Some(cursor) = next {
                     let found;
-                    (found, next) = transaction.list(&cursor, b"")?;
+                    (found, next) = transaction.list(&cursor, b"", 32)?;
                     found.iter().for_each(|(name, _)| out.extend_from_slice(name));
                 }
             }

@@ -56,6 +56,7 @@ const ENTRY_COST: usize = 16;
 const CHANGE_OVERHEAD_BYTES: usize = 64;
 pub(super) const PLACEHOLDER: &[u8] = &[0];
 const CURSOR_BYTES_MAX: usize = 2 << 20;
+const MEMO_BYTES_MAX: usize = 256 << 10;
 
 /// A message's kind, channel and payload.
 pub type Publication = (TopicKind, Bytes, Bytes);
@@ -75,6 +76,8 @@ pub struct Transaction {
     pub ready_key: Option<Bytes>,
     /// For `SCAN`: the names that its recent cursors stand for. This is not replicated.
     pub cursors: Cache,
+    /// Likewise for what only saves work. It is apart from the cursors, so that it cannot evict them.
+    pub memo: Cache,
     pub(super) layers: Arc<SharedLayers>,
     pub(super) header: Header,
     pub(super) evictor: Evictor,
@@ -120,6 +123,7 @@ impl Transaction {
             settings,
             ready_key: None,
             cursors: Cache::new(CURSOR_BYTES_MAX),
+            memo: Cache::new(MEMO_BYTES_MAX),
             layers,
             header: Header::default(),
             evictor: Evictor::default(),
@@ -367,14 +371,15 @@ impl Transaction {
         Ok(self.header.totals.keys)
     }
 
-    /// Some keys of one partition that start with `prefix`, and the cursor to continue at.
-    pub fn list(&mut self, from: &Cursor, prefix: &[u8]) -> Result<(NamedRecords, Option<Cursor>), Abort> {
+    /// About `limit` keys of one partition that start with `prefix`, and the cursor to continue at.
+    pub fn list(&mut self, from: &Cursor, prefix: &[u8], limit: usize) -> Result<(NamedRecords, Option<Cursor>), Abort> {
         self.require_stored_records()?;
         if self.count()? == 0 {
             return Ok((vec![], None));
         }
         let key = |name: &[u8]| keys::record(self.header.namespace, from.partition, name);
-        let (pairs, end) = self.scan(&key(prefix), &from.after.as_deref().map(key).unwrap_or_default())?;
+        let after = from.after.as_deref().map(key).unwrap_or_default();
+        let (pairs, end) = self.layers.lock().scan_range(&key(prefix), &after, limit)?;
         let mut found = Vec::with_capacity(pairs.len());
         for (key, value) in pairs {
             let name = Bytes::copy_from_slice(&keys::parse_record(&key).1);

@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 pub use self::writer::{PageSink, StringWriter};
 use super::page_diff::PageLink;
@@ -236,6 +236,11 @@ impl PagedString {
 
     pub fn changed_bytes(&self) -> usize {
         self.leaves.len() * LEAF_BYTES
+    }
+
+    /// Equal fingerprints mean equal contents. `None` while the string has changes that are not stored.
+    pub fn fingerprint(&self) -> Option<u128> {
+        self.leaves.is_empty().then(|| xxh3_128_with_seed(&self.stored.directory, self.len as u64))
     }
 
     pub fn read_whole(&self) -> PageResult<Bytes> {

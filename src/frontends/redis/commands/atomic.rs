@@ -26,8 +26,13 @@ use crate::store::denials::Denials;
 
 /// Makes one `SCAN` of a sparse database return promptly.
 const SCAN_PAGES_MAX: usize = 1024;
-/// A listing reads the values too, so `SCAN` and `RANDOMKEY` look for no more keys after this much.
+/// A listing reads the values too, so `SCAN` looks for no more keys after this much.
 const SCANNED_BYTES_MAX: usize = 16 << 20;
+/// The keys that one step of a listing reads.
+const PAGE_KEYS_MIN: usize = 32;
+const PAGE_KEYS_MAX: usize = 256;
+/// `RANDOMKEY` picks one of this many keys.
+const CANDIDATES: usize = 8;
 
 pub type AtomicFunction = fn(&mut Arguments, &mut Database) -> CommandResult;
 
@@ -144,10 +149,11 @@ impl Database<'_> {
         from: &Cursor,
         prefix: &[u8],
         pattern: &Pattern,
+        limit: usize,
         mut visit: impl FnMut(Bytes, StoredRecord),
     ) -> CommandResult<(Scanned, Option<Cursor>)> {
         self.access(Transaction::await_interrupted_moves)?;
-        let (found, next) = self.access(|transaction| transaction.list(from, prefix))?;
+        let (found, next) = self.access(|transaction| transaction.list(from, prefix, limit))?;
         let scanned = Scanned { keys: found.len(), bytes: found.iter().map(|(_, record)| record.value.len()).sum() };
         for (name, record) in found {
             allowance::spend(pattern.cost(&name) / BYTES_PER_WORK_UNIT)?;
@@ -257,7 +263,8 @@ pub fn scan(arguments: &mut Arguments, database: &mut Database) -> CommandResult
     for _ in 0..SCAN_PAGES_MAX {
         let Some(cursor) = next.take_if(|_| tried < count as usize && bytes < SCANNED_BYTES_MAX) else { break };
         let scanned;
-        (scanned, next) = database.list(&cursor, pattern.prefix(), &pattern, |name, record| {
+        let limit = (count as usize - tried).clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX);
+        (scanned, next) = database.list(&cursor, pattern.prefix(), &pattern, limit, |name, record| {
             let found = record.root().and_then(|root| collection::kind_of(root)).map_or("string", Kind::name);
             if type_name.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(found.as_bytes())) {
                 names.push(Reply::Bulk(name));
@@ -279,7 +286,7 @@ pub fn keys(arguments: &mut Arguments, database: &mut Database) -> CommandResult
         let mut next = Some(Cursor::START);
         while let Some(cursor) = next {
             let add = |name, _| bytes += names.push_mut(Reply::Bulk(name)).weight();
-            (_, next) = database.list(&cursor, &prefix, &pattern, add)?;
+            (_, next) = database.list(&cursor, &prefix, &pattern, PAGE_KEYS_MAX, add)?;
             if bytes > database.settings.bytes_max {
                 return Err(CommandError::ReplyTooLarge);
             }
@@ -288,24 +295,26 @@ pub fn keys(arguments: &mut Arguments, database: &mut Database) -> CommandResult
     Ok(Reply::Array(names))
 }
 
+/// Picks among the next keys of a random partition. Each call continues where the last one in that partition has
+/// ended, so every key gets its turn.
 pub fn randomkey(_: &mut Arguments, database: &mut Database) -> CommandResult {
-    const CANDIDATES: usize = 100;
     let (pattern, mut names) = (database.pattern(b"*")?, vec![]);
     let partition = Partition((database.transaction.random() % u64::from(database.settings.partitions)) as u16);
     for prefix in database.prefixes(&pattern) {
-        let mut found = vec![];
-        let mut bytes = 0;
+        let memo_key = [b"randomkey", &partition.0.to_be_bytes()[..], &prefix].concat();
+        let after = database.transaction.memo.get(&memo_key).filter(|name| !name.is_empty());
+        let earlier_names = names.len();
+        let mut limit = CANDIDATES;
+        let mut end = None;
         // The second pass wraps around.
-        for mut next in [Some(Cursor { partition, after: None }), Some(Cursor::START)] {
-            while let Some(cursor) = next.filter(|next| {
-                found.is_empty() || next.after.is_some() && found.len() < CANDIDATES && bytes < SCANNED_BYTES_MAX
-            }) {
-                let scanned;
-                (scanned, next) = database.list(&cursor, &prefix, &pattern, |name, _| found.push(name))?;
-                bytes += scanned.bytes;
+        for mut next in [Some(Cursor { partition, after }), Some(Cursor::START)] {
+            while let Some(cursor) = next.take_if(|_| names.len() == earlier_names) {
+                (_, next) = database.list(&cursor, &prefix, &pattern, limit, |name, _| names.push(name))?;
+                end = next.clone().filter(|next| next.partition == partition).and_then(|next| next.after);
+                limit = PAGE_KEYS_MAX.min(2 * limit);
             }
         }
-        names.append(&mut found);
+        database.transaction.memo.insert(&memo_key, &end.unwrap_or_default());
     }
     let index = (database.transaction.random() as usize).checked_rem(names.len());
     Ok(Reply::maybe(index.map(|index| names.swap_remove(index))))
@@ -320,7 +329,7 @@ pub fn dbsize(_: &mut Arguments, database: &mut Database) -> CommandResult {
     for prefix in database.prefixes(&pattern) {
         let mut next = Some(Cursor::START);
         while let Some(cursor) = next {
-            (_, next) = database.list(&cursor, &prefix, &pattern, |_, _| count += 1)?;
+            (_, next) = database.list(&cursor, &prefix, &pattern, PAGE_KEYS_MAX, |_, _| count += 1)?;
         }
     }
     Ok(Reply::count(count))

@@ -13,6 +13,7 @@ use kv_wire::group::GroupReport;
 use kv_wire::list::KeyCount;
 use kv_wire::peer::TopicKind;
 use kv_wire::workload::Api;
+use nix::sys::resource::{UsageWho, getrusage};
 
 use super::server::{MODULE_VERSION, REDIS_VERSION, mode};
 use super::task::{Scope, Task};
@@ -22,6 +23,20 @@ use crate::error::CommandResult;
 use crate::session::Session;
 use crate::store::{Client, bucket_of};
 
+type Lines = fn(&Session) -> String;
+
+/// The sections that need no wait.
+const SECTIONS: [(&str, Lines); 9] = [
+    ("Server", server_lines),
+    ("Clients", client_lines),
+    ("Stats", |session| stats_lines(&session.client)),
+    ("Persistence", persistence::info_lines),
+    ("Replication", |session| replication::info_lines(session.node())),
+    ("CPU", |_| cpu_lines()),
+    ("Modules", |_| module_lines()),
+    ("Cluster", cluster_lines),
+    ("KV", kv_lines),
+];
 /// Clients read these sections of `INFO` when they connect, so they need no permission.
 const PUBLIC_SECTIONS: [&str; 5] = ["Server", "Modules", "Persistence", "Replication", "Cluster"];
 
@@ -34,9 +49,9 @@ pub fn info(arguments: &mut Arguments, session: &Session) -> CommandResult<Task>
         if is_wanted { session.caller().may(need).map(|()| true) } else { Ok(false) }
     };
     let mut shown = vec![];
-    for (name, lines) in info_sections(session) {
+    for (name, lines) in SECTIONS {
         if is_shown(name)? {
-            shown.push(format!("# {name}\r\n{lines}"));
+            shown.push(format!("# {name}\r\n{}", lines(session)));
         }
     }
     // A client that names one of these sections expects it to include its earlier commands.
@@ -110,16 +125,19 @@ async fn transactions_section(node: &NodeHandle) -> String {
 }
 
 async fn keyspace_section(node: &NodeHandle, age_max: Duration) -> String {
-    let buckets = match node.keyspace(age_max).await {
+    let databases = Vec::from_iter((0..node.config.node.resp.databases).map(|database| bucket_of(node, database)));
+    let has_ordinary = databases.iter().any(|bucket| !node.ring.load().buckets.settings(bucket).transactions);
+    let counted = if has_ordinary { node.keyspace(age_max).await } else { None };
+    let buckets = match counted {
         Some(buckets) => buckets,
-        // The ordinary buckets cannot be counted, but the leaders of transactional ones may still answer.
+        // The leaders of transactional buckets may answer even if the ordinary ones cannot be counted.
         None => {
             let count = |GroupReport { bucket, keys, expiring, .. }| (bucket.into(), KeyCount { keys, expiring });
             Arc::new(node.group_reports().await.into_iter().map(count).collect())
         }
     };
-    let lines = (0..node.config.node.resp.databases).filter_map(|database| {
-        let count = buckets.get(&bucket_of(node, database)).filter(|count| count.keys > 0)?;
+    let lines = databases.iter().enumerate().filter_map(|(database, bucket)| {
+        let count = buckets.get(bucket).filter(|count| count.keys > 0)?;
         // No node sums the TTLs, so their average is known only if there are none.
         let average = if count.expiring == 0 { ",avg_ttl=0" } else { "" };
         Some(format!("db{database}:keys={},expires={}{average}\r\n", count.keys, count.expiring))
@@ -127,61 +145,57 @@ async fn keyspace_section(node: &NodeHandle, age_max: Duration) -> String {
     format!("# Keyspace\r\n{}", String::from_iter(lines))
 }
 
-fn info_sections(session: &Session) -> [(&'static str, String); 9] {
+fn server_lines(session: &Session) -> String {
     let node = session.node();
-    let shared = &session.client.channel.shared;
-    let (clients, uptime_s) = (shared.connections.count(), node.env.uptime().as_secs());
-    let view = node.ring.load();
+    let uptime_s = node.env.uptime().as_secs();
     let port = node.config.node.resp.listen.as_deref().and_then(|listen| listen.rsplit(':').next()).unwrap_or_default();
-    [
-        (
-            "Server",
-            format!(
-                "redis_version:{REDIS_VERSION}\r\nkv_version:{}\r\nredis_mode:{}\r\nos:{} {}\r\narch_bits:{}\r\n\
-                 process_id:{}\r\nrun_id:{:016x}{:016x}{:08x}\r\nserver_time_usec:{}\r\n\
-                 tcp_port:{port}\r\nuptime_in_seconds:{uptime_s}\r\nuptime_in_days:{}\r\n",
-                env!("CARGO_PKG_VERSION"),
-                mode(node.redis.discovery.is_cluster_mode()),
-                std::env::consts::OS,
-                std::env::consts::ARCH,
-                usize::BITS,
-                std::process::id(),
-                node.start.nonce,
-                node.start.number,
-                node.config.node.id.0,
-                node.env.wall_ms() * 1000,
-                uptime_s / 86_400,
-            ),
-        ),
-        (
-            "Clients",
-            format!(
-                "connected_clients:{clients}\r\nblocked_clients:{}\r\nmaxclients:{}\r\n",
-                node.redis.waiters.count(),
-                node.config.node.limits.connections_max
-            ),
-        ),
-        ("Stats", stats_lines(&session.client)),
-        ("Persistence", persistence::info_lines(session)),
-        ("Replication", replication::info_lines(node)),
-        ("CPU", cpu_lines()),
-        (
-            "Modules",
-            kv_module_types::names().map(|name| format!("module:name={name},ver={MODULE_VERSION},api=1\r\n")).collect(),
-        ),
-        ("Cluster", format!("cluster_enabled:{}\r\n", u8::from(node.redis.discovery.is_cluster_mode()))),
-        (
-            "KV",
-            format!(
-                "node:{}\r\ncluster:{}\r\nring_epoch:{}\r\npartitions:{}\r\nreplication:{}\r\n",
-                node.config.node.id,
-                node.config.cluster.name,
-                view.ring.epoch,
-                view.ring.partitions(),
-                view.ring.replication,
-            ),
-        ),
-    ]
+    format!(
+        "redis_version:{REDIS_VERSION}\r\nkv_version:{}\r\nredis_mode:{}\r\nos:{} {}\r\narch_bits:{}\r\n\
+         process_id:{}\r\nrun_id:{:016x}{:016x}{:08x}\r\nserver_time_usec:{}\r\n\
+         tcp_port:{port}\r\nuptime_in_seconds:{uptime_s}\r\nuptime_in_days:{}\r\n",
+        env!("CARGO_PKG_VERSION"),
+        mode(node.redis.discovery.is_cluster_mode()),
+        std::env::consts::OS,
+        std::env::consts::ARCH,
+        usize::BITS,
+        std::process::id(),
+        node.start.nonce,
+        node.start.number,
+        node.config.node.id.0,
+        node.env.wall_ms() * 1000,
+        uptime_s / 86_400,
+    )
+}
+
+fn client_lines(session: &Session) -> String {
+    let node = session.node();
+    format!(
+        "connected_clients:{}\r\nblocked_clients:{}\r\nmaxclients:{}\r\n",
+        session.client.channel.shared.connections.count(),
+        node.redis.waiters.count(),
+        node.config.node.limits.connections_max
+    )
+}
+
+fn module_lines() -> String {
+    kv_module_types::names().map(|name| format!("module:name={name},ver={MODULE_VERSION},api=1\r\n")).collect()
+}
+
+fn cluster_lines(session: &Session) -> String {
+    format!("cluster_enabled:{}\r\n", u8::from(session.node().redis.discovery.is_cluster_mode()))
+}
+
+fn kv_lines(session: &Session) -> String {
+    let node = session.node();
+    let view = node.ring.load();
+    format!(
+        "node:{}\r\ncluster:{}\r\nring_epoch:{}\r\npartitions:{}\r\nreplication:{}\r\n",
+        node.config.node.id,
+        node.config.cluster.name,
+        view.ring.epoch,
+        view.ring.partitions(),
+        view.ring.replication,
+    )
 }
 
 fn stats_lines(client: &Client) -> String {
@@ -198,16 +212,12 @@ fn stats_lines(client: &Client) -> String {
     lines
 }
 
-/// Empty without Linux's `/proc`.
 fn cpu_lines() -> String {
-    /// Fixed in the kernel's interface.
-    const TICKS_PER_S: f64 = 100.0;
-    /// The position of `utime`, counted from the field after the program's name, which may contain spaces.
-    const FIRST: usize = 11;
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(FIRST);
-    let names = ["used_cpu_user", "used_cpu_sys", "used_cpu_user_children", "used_cpu_sys_children"];
-    let line =
-        |(name, ticks): (&str, &str)| Some(format!("{name}:{:.6}\r\n", ticks.parse::<f64>().ok()? / TICKS_PER_S));
-    names.into_iter().zip(fields).filter_map(line).collect()
+    let lines = |(who, suffix)| {
+        let usage = getrusage(who).ok()?;
+        let [user, system] = [usage.user_time(), usage.system_time()]
+            .map(|time| format!("{}.{:06}", time.tv_sec(), time.tv_usec()));
+        Some(format!("used_cpu_user{suffix}:{user}\r\nused_cpu_sys{suffix}:{system}\r\n"))
+    };
+    [(UsageWho::RUSAGE_SELF, ""), (UsageWho::RUSAGE_CHILDREN, "_children")].into_iter().filter_map(lines).collect()
 }

@@ -5,7 +5,7 @@
 use std::fmt::Write;
 
 use kv_core::bucket::{MemoryPolicy, PropertyChanges};
-use kv_node::stats::storage::{peak_resident_bytes, resident_bytes};
+use kv_node::stats::storage::resident_and_peak_bytes;
 use kv_transactions::Transactions;
 
 use super::parameter::{Change, Parameter, invalid};
@@ -85,9 +85,10 @@ fn not_settable(client: &Client, name: &str) -> CommandError {
 pub async fn info_section(client: &Client) -> String {
     let node = client.node();
     let limit = Limit::of(client);
-    let resident = resident_bytes().unwrap_or_default();
+    let sizes = resident_and_peak_bytes();
+    let resident = sizes.map_or(0, |(resident, _)| resident);
     let (used, peak) = if limit.max_bytes == 0 {
-        (resident, peak_resident_bytes().map(|peak| peak.max(resident)))
+        (resident, sizes.map(|(_, peak)| peak.max(resident)))
     } else if limit.is_shared {
         let used = memory::totals(node, |bucket| node.ring.load().buckets.shares_limit(bucket)).await.bytes;
         (used, Transactions::of(node).ok().map(|all| all.database_bytes_peak(used)))

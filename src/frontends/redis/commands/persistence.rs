@@ -125,7 +125,7 @@ pub fn info_lines(session: &Session) -> String {
     if state.is_aof_enabled {
         fields.extend(["aof_current_size", "aof_base_size"].map(|name| (name, state.aof.bytes.to_string())));
     }
-    fields.into_iter().map(|(name, value)| format!("{name}:{value}\r\n")).collect()
+    fields.iter().flat_map(|(name, value)| [*name, ":", value, "\r\n"]).collect()
 }
 
 async fn run_job<T>(server: &Standalone, job: impl FnOnce(Responder<T>) -> Job) -> CommandResult<T> {

@@ -9,8 +9,10 @@ use super::strings::resolve_range;
 use crate::arguments::{Arguments, parse_integer};
 use crate::error::{CommandError, CommandResult};
 
-/// `BITPOS` reads this much at a time.
-const SEARCH_BYTES: usize = 64 << 10;
+/// A long string is read in parts of this size, which stay in the processor's cache.
+const PART_BYTES: usize = 64 << 10;
+/// A search skips this many bytes at a time.
+const BLOCK_BYTES: usize = 128;
 
 pub fn getbit(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let (index, mask) = parse_offset(arguments)?;
@@ -41,10 +43,22 @@ pub fn bitcount(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
     let bits =
         resolve_range(entry.string_len()? * 8 / unit, start, end).map(|range| range.start * unit..range.end * unit);
     let Some(bits) = bits else { return Ok(Reply::Integer(0)) };
-    let part = entry.read_string(bits.start / 8..bits.end.div_ceil(8))?;
-    let count = count_ones(&part, &(bits.start % 8..bits.start % 8 + bits.len()));
+    let mut count = 0;
+    for bytes in parts_of(&bits) {
+        let offset = 8 * bytes.start;
+        let within = bits.start.saturating_sub(offset)..bits.end.min(8 * bytes.end) - offset;
+        count += count_ones(&entry.read_string(bytes)?, &within);
+    }
     entry.charge(bits.len() / 8);
     Ok(Reply::count(count))
+}
+
+/// The ranges of bytes that have these bits. They are aligned, so that no page of the string is read twice.
+fn parts_of(bits: &Range<usize>) -> impl Iterator<Item = Range<usize>> + use<> {
+    let first = bits.start / 8;
+    let end = bits.end.div_ceil(8);
+    let starts = (first - first % PART_BYTES..end).step_by(PART_BYTES);
+    starts.map(move |start| start.max(first)..end.min(start + PART_BYTES))
 }
 
 pub fn bitpos(arguments: &mut Arguments, entry: &mut Entry) -> CommandResult {
@@ -93,11 +107,13 @@ fn byte_at(entry: &Entry, index: usize) -> CommandResult<Option<u8>> {
 
 /// The first of `bits` that differs from those of the byte `other`.
 fn find_bit(entry: &mut Entry, bits: &Range<usize>, other: u8) -> CommandResult<Option<usize>> {
-    let end = bits.end.div_ceil(8);
-    for start in (bits.start / 8..end).step_by(SEARCH_BYTES) {
-        let part = entry.read_string(start..end.min(start + SEARCH_BYTES))?;
+    for bytes in parts_of(bits) {
+        let start = bytes.start;
+        let part = entry.read_string(bytes)?;
         entry.charge(part.len());
-        let found = (start..start + part.len())
+        let is_uniform = |block: &&[u8; BLOCK_BYTES]| block.iter().fold(0, |any, byte| any | (byte ^ other)) == 0;
+        let skipped = BLOCK_BYTES * part.as_chunks().0.iter().take_while(is_uniform).count();
+        let found = (start + skipped..start + part.len())
             .filter(|index| part[index - start] != other)
             .flat_map(|index| index * 8..index * 8 + 8)
             .find(|at| bits.contains(at) && (part[at / 8 - start] ^ other) & 0x80 >> (at % 8) != 0);
@@ -111,11 +127,9 @@ fn find_bit(entry: &mut Entry, bits: &Range<usize>, other: u8) -> CommandResult<
 /// `bits` must not be empty.
 fn count_ones(value: &[u8], bits: &Range<usize>) -> usize {
     let (first, last) = (bits.start, bits.end - 1);
-    let (words, rest) = value[first / 8..=last / 8].as_chunks();
-    let words = words.iter().map(|word| u64::from_ne_bytes(*word)).chain(rest.iter().copied().map(u64::from));
     let before = (value[first / 8] & !(0xff >> (first % 8))).count_ones();
     let after = (value[last / 8] & (0x7f >> (last % 8))).count_ones();
-    words.map(|word| word.count_ones() as usize).sum::<usize>() - (before + after) as usize
+    simd_popcnt::popcnt(&value[first / 8..=last / 8]) as usize - (before + after) as usize
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! value, where each number is one less than what it stands for.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use bytes::Buf;
 use kv_resp::Reply;
@@ -46,7 +47,7 @@ impl Sketch {
     /// `None` is the empty sketch.
     pub fn decode(value: Option<&[u8]>) -> CommandResult<Sketch> {
         let value = value.unwrap_or(EMPTY);
-        let (header, mut rest) = value.split_first_chunk().filter(|_| value.starts_with(b"HYLL")).ok_or(INVALID)?;
+        let (header, rest) = value.split_first_chunk().filter(|_| value.starts_with(b"HYLL")).ok_or(INVALID)?;
         let mut registers = Vec::with_capacity(REGISTERS);
         match header[ENCODING_AT] {
             0 if value.len() == DENSE_BYTES => {
@@ -58,18 +59,16 @@ impl Sketch {
                 }
             }
             1 => {
-                while let Some(code) = rest.split_off_first().filter(|_| registers.len() <= REGISTERS) {
-                    let (rank, repeats) = match code >> 6 {
-                        0 => (0, u16::from(*code)),
-                        1 => (0, u16::from_be_bytes([code & 63, *rest.split_off_first().ok_or(CORRUPT)?])),
-                        _ => ((code >> 2 & 31) + 1, u16::from(code & 3)),
-                    };
-                    registers.resize(registers.len() + 1 + usize::from(repeats), rank);
-                }
+                registers.resize(REGISTERS, 0);
+                visit_runs(rest, |indexes, rank| {
+                    if rank > 0 {
+                        registers[indexes].fill(rank);
+                    }
+                })?;
             }
             _ => return Err(INVALID),
         }
-        if registers.len() == REGISTERS { Ok(Sketch { header: *header, registers }) } else { Err(CORRUPT) }
+        Ok(Sketch { header: *header, registers })
     }
 
     /// A sketch that was dense stays so.
@@ -91,7 +90,8 @@ impl Sketch {
 
     fn encode_sparse(&self) -> Option<Vec<u8>> {
         let mut out = (self.header[ENCODING_AT] == 1).then(|| self.header.to_vec())?;
-        for run in self.registers.chunk_by(u8::eq) {
+        let mut rest = &self.registers[..];
+        while let Some(run) = rest.split_off(..run_length(rest)).filter(|run| !run.is_empty()) {
             match (run[0], run.len() as u16 - 1) {
                 (0, repeats @ ..64) => out.push(repeats as u8),
                 (0, repeats) => out.extend((0x4000 | repeats).to_be_bytes()),
@@ -131,6 +131,34 @@ impl Sketch {
         let sum = histogram[1..=RANK_BITS].iter().rfold(saturated, |sum, count| (sum + count) * 0.5);
         (0.5 * std::f64::consts::LOG2_E * m * m / (sum + m * sigma(histogram[0] / m))).round() as i64
     }
+}
+
+/// Calls `visit` with the registers and the rank of each run of a sparse sketch.
+#[inline]
+fn visit_runs(mut codes: &[u8], mut visit: impl FnMut(Range<usize>, u8)) -> CommandResult<()> {
+    let mut start = 0;
+    while let Some(code) = codes.split_off_first() {
+        let (rank, repeats) = match code >> 6 {
+            0 => (0, u16::from(*code)),
+            1 => (0, u16::from_be_bytes([code & 63, *codes.split_off_first().ok_or(CORRUPT)?])),
+            _ => ((code >> 2 & 31) + 1, u16::from(code & 3)),
+        };
+        let end = start + 1 + usize::from(repeats);
+        if end > REGISTERS {
+            return Err(CORRUPT);
+        }
+        visit(start..end, rank);
+        start = end;
+    }
+    if start == REGISTERS { Ok(()) } else { Err(CORRUPT) }
+}
+
+/// How many registers at the start are equal. Most runs of a sparse sketch are long, so this compares blocks first.
+fn run_length(registers: &[u8]) -> usize {
+    const BLOCK: usize = 16;
+    let Some(&rank) = registers.first() else { return 0 };
+    let whole = BLOCK * registers.as_chunks().0.iter().take_while(|block| **block == [rank; BLOCK]).count();
+    whole + registers[whole..].iter().take_while(|other| **other == rank).count()
 }
 
 /// The index of an element's register, and the rank that it must at least have.

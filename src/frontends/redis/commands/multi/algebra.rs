@@ -9,9 +9,10 @@ use kv_core::collection::{Contents, Kind, ORDERED_LEN_MAX};
 use kv_resp::Reply;
 
 pub use super::combination::Operation;
-use super::combination::{Aggregate, evaluate};
+use super::combination::{Aggregate, count_common, evaluate};
 use super::keyspace::Keyspace;
-use super::sources::{Members, Source};
+use super::members::Members;
+use super::sources::Source;
 use crate::arguments::{Arguments, parse_integer};
 use crate::error::{CommandError, CommandResult};
 use crate::semantics::scores;
@@ -37,7 +38,7 @@ pub async fn sets(
 ) -> CommandResult {
     let destination = (output == Output::Store).then(|| arguments.bytes()).transpose()?;
     let sources = Source::all(keyspace, arguments.rest(), Kind::Set).await?;
-    let names = |members: Members| Vec::from_iter(members.into_iter().map(|(member, _)| member));
+    let names = |members: Members| Vec::from_iter(members.into_scored().map(|(member, _)| member));
     if let Some(destination) = destination {
         let contents = move |members| encode(Contents::Set(names(members)));
         return store(keyspace, destination, evaluate(keyspace, sources, operation, UNWEIGHTED, contents).await?).await;
@@ -58,8 +59,7 @@ pub async fn sintercard(mut arguments: Arguments<'_>, keyspace: &dyn Keyspace) -
     let keys = keys.map_err(|_| CommandError::other("Number of keys can't be greater than number of args"))?;
     let limit = Options::parse(&mut arguments, count, Operation::Intersection, Output::Count)?.limit;
     let sources = Source::all(keyspace, keys, Kind::Set).await?;
-    let count = move |members: Members| Reply::count(members.len().min(limit));
-    evaluate(keyspace, sources, Operation::Intersection, UNWEIGHTED, count).await
+    count_common(keyspace, sources, limit).await.map(Reply::count)
 }
 
 /// `ZUNION`, `ZINTER`, `ZDIFF`, their `STORE` forms and `ZINTERCARD`.
@@ -81,10 +81,10 @@ pub async fn sorted_sets(
     let Options { weights, aggregate, with_scores, limit } = Options::parse(&mut arguments, count, operation, output)?;
     let scoring = (&weights[..], aggregate);
     if output == Output::Count {
-        let count = move |members: Members| Reply::count(members.len().min(limit));
-        return evaluate(keyspace, sources, operation, scoring, count).await;
+        return count_common(keyspace, sources, limit).await.map(Reply::count);
     }
-    let sorted = |mut members: Members| {
+    let sorted = |members: Members| {
+        let mut members = Vec::from_iter(members.into_scored());
         members.sort_unstable_by(|a, b| a.1.partial_cmp(&b.1).unwrap_or(Ordering::Equal).then_with(|| a.0.cmp(&b.0)));
         members
     };

@@ -9,6 +9,8 @@ use kv_node::runtime::workers::Workers;
 
 use crate::arguments::Arguments;
 use crate::error::CommandResult;
+use crate::semantics::Entry;
+use crate::store::unexpected_answer;
 
 /// The memory that the sources of one command may occupy.
 pub const SOURCE_BYTES_MAX: usize = 256 << 20;
@@ -20,6 +22,19 @@ pub type MultiFunction = for<'a> fn(Arguments<'a>, &'a dyn Keyspace) -> LocalBox
 pub trait Keyspace {
     /// Runs a single-key command, which may be an internal one. An error reply is an `Err`.
     fn run(&self, key: &Bytes, command: &'static str, arguments: Vec<Bytes>) -> LocalBoxFuture<'_, CommandResult>;
+
+    /// Shows a key to `inspect`, which saves copying it into a reply. Only if the keyspace [has all
+    /// keys](Keyspace::has_all_keys). It publishes no notification.
+    fn inspect(&self, _key: &Bytes, _inspect: &mut dyn FnMut(&mut Entry) -> CommandResult) -> CommandResult {
+        Err(unexpected_answer().into())
+    }
+
+    /// The result that [`Keyspace::remember`] has stored for these inputs, if it is still known.
+    fn recall(&self, _inputs: &[u8]) -> Option<Bytes> {
+        None
+    }
+
+    fn remember(&self, _inputs: &[u8], _result: &[u8]) {}
 
     /// Fails at the time limit of the whole command. [`Keyspace::run`] checks that too, but never stops a write outside
     /// a transaction, because the command may have changed another key.

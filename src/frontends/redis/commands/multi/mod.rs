@@ -6,6 +6,7 @@
 pub mod algebra;
 mod combination;
 mod keyspace;
+mod members;
 pub mod moves;
 pub mod per_key;
 pub mod pops;

@@ -1,9 +1,10 @@
 //! `BITOP`, `PFCOUNT` and `PFMERGE`, which fold several strings into one.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use kv_core::allowance::{self, BYTES_PER_WORK_UNIT};
 use kv_resp::Reply;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::keyspace::{CONCURRENT_READS, Keyspace};
 use crate::arguments::Arguments;
@@ -78,9 +79,31 @@ async fn union(keys: &[Bytes], keyspace: &dyn Keyspace) -> CommandResult<Sketch>
     Ok(union)
 }
 
-/// Unlike Redis, this does not write the count to the value, so it is an ordinary read.
+/// Unlike Redis, this does not write the count to the value, so it is an ordinary read. The keyspace remembers it.
 pub async fn pfcount(arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandResult {
-    Ok(Reply::Integer(union(arguments.rest(), keyspace).await?.count()))
+    let inputs = fingerprint(arguments.rest(), keyspace)?;
+    if let Some(mut count) = inputs.and_then(|inputs| keyspace.recall(&inputs)) {
+        return Ok(Reply::Integer(count.get_i64()));
+    }
+    let count = union(arguments.rest(), keyspace).await?.count();
+    if let Some(inputs) = inputs {
+        keyspace.remember(&inputs, &count.to_be_bytes());
+    }
+    Ok(Reply::Integer(count))
+}
+
+/// Identifies the contents of some strings, if the keyspace has all of them.
+fn fingerprint(keys: &[Bytes], keyspace: &dyn Keyspace) -> CommandResult<Option<[u8; 16]>> {
+    let mut combined = keyspace.has_all_keys().then_some(0_u128);
+    for key in keys {
+        let Some(earlier) = combined else { break };
+        keyspace.inspect(key, &mut |entry| {
+            let both = |own: u128| xxh3_128([earlier, own].map(u128::to_be_bytes).as_flattened());
+            combined = entry.string_fingerprint()?.map(both);
+            Ok(Reply::Null)
+        })?;
+    }
+    Ok(combined.map(u128::to_be_bytes))
 }
 
 pub async fn pfmerge(arguments: Arguments<'_>, keyspace: &dyn Keyspace) -> CommandResult {

@@ -29,6 +29,7 @@ use crate::execution::script_inputs::{ServerCommands, is_server_command};
 use crate::execution::scripts::{NOT_IN_SCRIPTS, READ_ONLY_SCRIPT, resolve_in_script, split_keys};
 use crate::execution::slots::{ALL_SLOTS, cross_slot};
 use crate::execution::step::{Decomposed, KeyCall, check_pairs, decompose};
+use crate::semantics::Entry;
 use crate::store::denials::{self, Denials};
 use crate::store::group::{RECEIVERS, StepKind, parse_command_step, parse_step};
 use crate::store::program::malformed;
@@ -403,6 +404,18 @@ impl Keyspace for WholeBucket<'_, '_> {
     fn run(&self, name: &Bytes, command: &'static str, arguments: Vec<Bytes>) -> LocalBoxFuture<'_, CommandResult> {
         let call = KeyCall::named(command.as_bytes(), arguments).map_err(CommandError::from);
         ready(call.and_then(|call| apply(&mut self.0.borrow_mut(), name, &call, self.1))).boxed_local()
+    }
+
+    fn inspect(&self, name: &Bytes, inspect: &mut dyn FnMut(&mut Entry) -> CommandResult) -> CommandResult {
+        self.0.borrow_mut().with_entry(name, self.1.key_use(), inspect)
+    }
+
+    fn recall(&self, inputs: &[u8]) -> Option<Bytes> {
+        self.0.borrow_mut().transaction.memo.get(inputs)
+    }
+
+    fn remember(&self, inputs: &[u8], result: &[u8]) {
+        self.0.borrow_mut().transaction.memo.insert(inputs, result);
     }
 
     fn has_all_keys(&self) -> bool {

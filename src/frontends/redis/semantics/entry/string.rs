@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Entry, Record, State, Value};
 use crate::error::{CommandError, CommandResult};
@@ -20,6 +21,15 @@ impl Entry<'_> {
             Some(Value::Collection(_)) => Err(CommandError::WrongType),
             value => Ok(value.map_or(0, Value::bytes)),
         }
+    }
+
+    /// Equal fingerprints mean equal strings. That of a paged string takes no read of its pages.
+    pub fn string_fingerprint(&self) -> CommandResult<Option<u128>> {
+        Ok(match self.record()?.map(|record| &record.value) {
+            Some(Value::String(bytes)) => Some(xxh3_128(bytes)),
+            Some(Value::PagedString(string)) => string.fingerprint(),
+            Some(Value::Collection(_)) | None => None,
+        })
     }
 
     /// The part of `range` that is within the string. It may keep the whole string in memory.
