@@ -20,6 +20,8 @@ pub(super) struct GarbageMeter {
     replaced: AtomicU64,
     garbage: AtomicU64,
     saved: AtomicU64,
+    /// For each keyspace, since its memtable was last flushed.
+    removals: [AtomicU64; Space::ALL.len()],
 }
 
 #[derive(Clone, Copy, Default)]
@@ -45,11 +47,22 @@ impl GarbageMeter {
         let bytes = objects.map(|(_, key, value)| key.len() + value.as_ref().map_or(0, |value| value.len()));
         self.written.fetch_add(bytes.sum::<usize>() as u64, Relaxed);
         self.batches.fetch_add(1, Relaxed);
+        for (space, ..) in batch.changes.iter().filter(|(.., value)| value.is_none()) {
+            self.removals[*space as usize].fetch_add(1, Relaxed);
+        }
         let garbage = self.garbage.load(Relaxed);
         if garbage.abs_diff(self.saved.load(Relaxed)) >= BYTES_MIN {
             self.saved.store(garbage, Relaxed);
             batch.put(Space::Meta, KEY, garbage.to_be_bytes().to_vec());
         }
+    }
+
+    pub fn on_flush(&self, space: Space) {
+        self.removals[space as usize].store(0, Relaxed);
+    }
+
+    pub fn unflushed_removals(&self, space: Space) -> u64 {
+        self.removals[space as usize].load(Relaxed)
     }
 
     pub fn on_replaced(&self, bytes: u64) {

@@ -5,6 +5,7 @@
 //!
 //! - a quarter of the data is [garbage](super::garbage), too much for the current writes to displace soon. That
 //!   rewrites at most three bytes for each that it frees.
+//! - a quarter of the keys are removed ones, which take little space, but which every scan must pass.
 //! - anything was written to a disk that is nearly full, and so accepts only deletes.
 //!
 //! A large keyspace is compacted [in steps](super::stepwise) if possible. Otherwise it gets a major compaction, if
@@ -45,6 +46,10 @@ const COMPACTION_BYTES_PER_S: u64 = 100 << 20;
 const BACKLOG_BYTES_MAX: u64 = 128 << 20;
 /// A smaller keyspace would be rewritten in one step anyway.
 const STEPWISE_BYTES_MIN: u64 = 16 * TABLE_BYTES;
+/// A scan passes fewer removed keys within some milliseconds.
+const TOMBSTONES_MIN: u64 = 16 << 10;
+/// At a lower rate of writes, no flush follows for minutes.
+const QUIET_BYTES_PER_S: u64 = 256 << 10;
 
 /// What decides whether to reclaim, in bytes.
 #[derive(Clone, Copy)]
@@ -73,6 +78,21 @@ impl Usage {
 /// Whether a major compaction of this size is likely to end before the writes need another compaction.
 fn ends_in_time(bytes: u64, written_per_s: u64) -> bool {
     bytes / COMPACTION_BYTES_PER_S * written_per_s <= BACKLOG_BYTES_MAX
+}
+
+/// Whether removed keys slow down the scans of clients.
+fn has_many_tombstones(store: &Store) -> bool {
+    let view = store.view.load();
+    [Space::Objects, Space::Records].into_iter().any(|space| {
+        let tree = view.tree(space);
+        let mut tombstones = store.meter.unflushed_removals(space);
+        let mut entries = tree.memtables[0].len() as u64;
+        for table in tree.tables.iter() {
+            tombstones += table.tombstone_count();
+            entries += table.metadata.item_count;
+        }
+        tombstones >= TOMBSTONES_MIN.max(entries / GARBAGE_DIVISOR)
+    })
 }
 
 /// The keyspaces whose garbage the meter counts.
@@ -153,8 +173,10 @@ impl SpaceReclaimer {
         let usage = Usage { size: self.measured.0, in_tables, garbage: reading.garbage, written_per_s, free };
         // A compaction would rewrite data that is about to be removed as well.
         let is_emptying = replaced_per_s > written_per_s && replaced_per_s * WRITE_SECONDS > reading.garbage;
-        self.is_pending =
-            usage.needs_compaction() && !is_emptying || is_short && reading.batches != self.compacted_batches;
+        // While writes continue, their own compactions drop the tombstones.
+        let has_slow_scans = written_per_s < QUIET_BYTES_PER_S && has_many_tombstones(&store);
+        self.is_pending = usage.needs_compaction() && !is_emptying
+            || (is_short || has_slow_scans) && reading.batches != self.compacted_batches;
         if self.is_pending || journals > 1 && usage.is_significant(reading.replaced - self.flushed.replaced) {
             self.flushed = reading;
             if let Err(error) = Space::ALL.into_iter().try_for_each(|space| store.writer().flush(space)) {
@@ -180,7 +202,7 @@ impl SpaceReclaimer {
         if store.view.load().is_flushing() || is_compacting || store.has_snapshots() {
             return;
         }
-        if !store.budget.is_short() && self.compact_logs(written_per_s) {
+        if !store.budget.is_short() && self.compact_logs(written_per_s) && !has_many_tombstones(&store) {
             self.is_pending = false;
             self.last = Some(Instant::now());
             return;

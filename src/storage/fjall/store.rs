@@ -191,6 +191,7 @@ impl Writer<'_> {
         let rotate = || keyspace.rotate_memtable().map_err(|error| store.write_failed(error));
         store.flushers.seal(keyspace, space, rotate)?;
         store.watermarks.on_flush(space, store.view.load().tree(space).memtables[0].get_highest_seqno());
+        store.meter.on_flush(space);
         store.memtables.on_flush(&store.view.load(), space);
         self.publish(Space::ALL.map(|other| other == space));
         Ok(())
