@@ -1,8 +1,6 @@
 //! Tests what a store retains after failed fsyncs and power losses.
 
-use std::fs::{self, File};
-use std::mem::ManuallyDrop;
-use std::os::fd::FromRawFd;
+use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -87,7 +85,7 @@ fn what_a_failed_sync_leaves_is_durable_once_it_is_shown() {
     assert!(holds(&engine, 1) && holds(&engine, 2));
 }
 
-/// The engine also syncs its journal in the background. If that fails, a sync waiting on it must not report success.
+/// A flush also syncs the journal. If that fails, a sync waiting on it must not report success.
 #[test]
 fn a_sync_behind_a_failed_one_fails() {
     let steps: [fn(&Path); 1] = [|root| {
@@ -96,19 +94,10 @@ fn a_sync_behind_a_failed_one_fails() {
         engine.sync().unwrap();
         apply(&engine, 2);
         fail_next_sync(root, ".jnl");
-        let written = fs::read_dir("/proc/self/fd").unwrap().flatten().filter(|entry| {
-            const MAY_WRITE: u32 = 0o200;
-            let is_journal = fs::read_link(entry.path()).is_ok_and(|path| path.extension().is_some_and(|e| e == "jnl"));
-            is_journal && entry.path().symlink_metadata().unwrap().mode() & MAY_WRITE != 0
+        let results = std::thread::scope(|scope| {
+            [(); 4].map(|()| scope.spawn(|| engine.sync())).map(|syncing| syncing.join().unwrap())
         });
-        let descriptors: Vec<i32> = written.map(|entry| entry.file_name().to_str().unwrap().parse().unwrap()).collect();
-        assert!(!descriptors.is_empty());
-        for descriptor in descriptors {
-            // SAFETY: the engine keeps the descriptor open, and `ManuallyDrop` prevents closing it here.
-            let journal = ManuallyDrop::new(unsafe { File::from_raw_fd(descriptor) });
-            journal.sync_all().unwrap_err();
-        }
-        assert!(engine.sync().is_err(), "what was never written is acknowledged");
+        assert!(results.iter().all(Result::is_err), "what was never written is acknowledged");
         std::mem::forget(engine);
     }];
     lose_power_after(&steps);

@@ -1,15 +1,117 @@
-//! Parses journal batches as fjall 3 writes them (`journal/writer.rs`): a header with the entry count and the sequence
-//! number, the entries, and a trailer with their checksum.
+//! Encodes and parses journal batches in the format of fjall 3 (`journal/writer.rs`): a header with the item count and
+//! the sequence number, the items, and a trailer with their checksum.
 
 use std::io::{self, BufRead};
 use std::ops::Range;
 
-use xxhash_rust::xxh3::Xxh3;
+use bytes::{Buf, BufMut, Bytes};
+use lz4_flex013::block::{compress_into, decompress_into, get_maximum_output_size};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::origin::Fingerprint;
+use crate::{Batch, Space};
 
+pub(super) const HEAD: u8 = 1;
+pub(super) const ITEM: u8 = 2;
+const END: u8 = 3;
+pub(super) const HEAD_BYTES: usize = 13;
 /// The last bytes of a complete batch.
 const TRAILER: [u8; 4] = *b"FJL\x03";
+const COMPRESSED_BYTES_MIN: usize = 4096;
+
+/// Kept from batch to batch, because fresh memory costs page faults.
+#[derive(Default)]
+pub(super) struct Buffers {
+    pub encoded: Vec<u8>,
+    compressed: Vec<u8>,
+}
+
+impl Buffers {
+    pub fn capacity(&self) -> usize {
+        self.encoded.capacity() + self.compressed.capacity()
+    }
+}
+
+/// Replaces the content of [`Buffers::encoded`] with a batch.
+pub(super) fn encode(seqno: u64, batch: &Batch, keyspace_of: impl Fn(Space) -> u64, buffers: &mut Buffers) {
+    let Buffers { encoded: out, compressed } = buffers;
+    out.clear();
+    out.put_u8(HEAD);
+    out.put_u32_le(batch.changes.len() as u32);
+    out.put_u64_le(seqno);
+    for (space, key, change) in &batch.changes {
+        let value = change.as_deref().unwrap_or_default();
+        let mut stored = value;
+        if value.len() >= COMPRESSED_BYTES_MIN {
+            compressed.resize(compressed.len().max(get_maximum_output_size(value.len())), 0);
+            if let Some(length) = compress_into(value, compressed).ok().filter(|length| *length < value.len()) {
+                stored = &compressed[..length];
+            }
+        }
+        out.put_u8(ITEM);
+        out.put_u8(change.is_none().into());
+        out.put_u8((stored.len() < value.len()).into());
+        out.put_u64_le(keyspace_of(*space));
+        out.put_u16_le(key.len() as u16);
+        out.put_u32_le(value.len() as u32);
+        out.put_u32_le(stored.len() as u32);
+        out.extend_from_slice(key);
+        out.extend_from_slice(stored);
+    }
+    let checksum = xxh3_64(&out[HEAD_BYTES..]);
+    out.put_u8(END);
+    out.put_u64_le(checksum);
+    out.extend_from_slice(&TRAILER);
+}
+
+pub(super) struct Item<'a> {
+    pub keyspace: u64,
+    pub key: &'a [u8],
+    pub is_removal: bool,
+    pub stored: &'a [u8],
+    /// The offset of `stored` in the batch.
+    pub offset: usize,
+    /// The length of the value, if it is compressed.
+    pub original_bytes: Option<u32>,
+}
+
+impl Item<'_> {
+    /// `None` for a removal.
+    pub fn value(&self) -> io::Result<Option<Bytes>> {
+        let Some(length) = self.original_bytes else {
+            return Ok((!self.is_removal).then(|| Bytes::copy_from_slice(self.stored)));
+        };
+        let value = decompress(self.stored, length as usize);
+        let value =
+            value.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a value cannot be decompressed"))?;
+        Ok(Some(value.into()))
+    }
+}
+
+pub(super) fn decompress(stored: &[u8], length: usize) -> Option<Vec<u8>> {
+    let mut data = vec![0; length];
+    (decompress_into(stored, &mut data).ok()? == length).then_some(data)
+}
+
+/// [`Batches`] must have verified the batch, so that all its lengths are right.
+pub(super) fn items(batch: &[u8]) -> impl Iterator<Item = Item<'_>> {
+    let mut rest = &batch[HEAD_BYTES..];
+    std::iter::from_fn(move || {
+        if rest.get_u8() != ITEM {
+            return None;
+        }
+        let is_removal = rest.get_u8() != 0;
+        let is_compressed = rest.get_u8() != 0;
+        let keyspace = rest.get_u64_le();
+        let key_bytes = rest.get_u16_le();
+        let value_bytes = rest.get_u32_le();
+        let stored_bytes = rest.get_u32_le();
+        let key = rest.split_off(..key_bytes.into())?;
+        let offset = batch.len() - rest.len();
+        let stored = rest.split_off(..stored_bytes as usize)?;
+        Some(Item { keyspace, key, is_removal, stored, offset, original_bytes: is_compressed.then_some(value_bytes) })
+    })
+}
 
 pub(super) struct Batches<R> {
     bytes: R,
@@ -43,10 +145,6 @@ impl<R: BufRead> Batches<R> {
     }
 
     fn read_batch(&mut self) -> io::Result<Option<u64>> {
-        const HEAD: u8 = 1;
-        const ITEM: u8 = 2;
-        const END: u8 = 3;
-        const CLEAR: u8 = 4;
         const KIND_AND_COMPRESSION_BYTES: u64 = 2;
         const KEYSPACE_BYTES: u64 = 8;
 
@@ -73,11 +171,6 @@ impl<R: BufRead> Batches<R> {
                         self.pass(key_bytes.into())?;
                     }
                     self.pass(value_bytes.into())?;
-                    left = others;
-                }
-                (CLEAR, Some(others)) => {
-                    self.checksum.update(&[kind]);
-                    self.pass(KEYSPACE_BYTES)?;
                     left = others;
                 }
                 (END, None) => {
@@ -177,7 +270,7 @@ pub(super) mod examples {
     }
 
     #[test]
-    fn what_fjall_writes_is_whole_until_a_bit_is_flipped() {
+    fn a_batch_is_whole_until_a_bit_is_flipped() {
         const NUMBER: std::ops::Range<usize> = 5..13;
         let content = written(tempfile::tempdir().unwrap().path());
         let heads = heads(&content);

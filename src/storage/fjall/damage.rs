@@ -1,10 +1,7 @@
 //! Corrupts each file of a database in many places, one at a time. No value may be wrong and no loss silent.
-//!
-//! Some flipped lengths in a journal trip fjall's debug assertions before the checksum is compared. Release builds lack
-//! those assertions, so such a panic counts as a rejection, for journals only.
 
 use std::fs;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::*;
 use crate::first_readable;
@@ -40,7 +37,7 @@ fn make(path: &Path) {
         batch.put(Space::Hints, number.to_be_bytes().to_vec(), value(number));
         engine.apply(batch).unwrap();
         if number == BATCHES / 2 {
-            engine.store.spaces.iter().for_each(|space| space.rotate_memtable_and_wait().unwrap());
+            Space::ALL.into_iter().for_each(|space| super::tests::flush(&engine, space));
         }
     }
     drop(engine);
@@ -73,13 +70,11 @@ fn copy(from: &Path, to: &Path) {
     });
 }
 
-fn attempt(path: &Path, in_journal: bool) -> Outcome {
-    let engine = match catch_unwind(AssertUnwindSafe(|| FjallEngine::open(path, &settings()))) {
-        Ok(Ok(engine)) => engine,
-        Ok(Err(StorageError::Corrupt { .. } | StorageError::NewerFormat { .. })) => return Outcome::Refused,
-        Ok(Err(error)) => panic!("damage is called something else: {error}"),
-        Err(_) if in_journal && cfg!(debug_assertions) => return Outcome::Refused,
-        Err(panic) => resume_unwind(panic),
+fn attempt(path: &Path) -> Outcome {
+    let engine = match FjallEngine::open(path, &settings()) {
+        Ok(engine) => engine,
+        Err(StorageError::Corrupt { .. } | StorageError::NewerFormat { .. }) => return Outcome::Refused,
+        Err(error) => panic!("damage is called something else: {error}"),
     };
     let (mut batches, mut read_failed, mut ended) = (0, false, false);
     for number in 0..BATCHES {
@@ -122,7 +117,7 @@ fn damage_each(chosen: fn(&str) -> bool, step: usize, damage: Damage, check: imp
             let mut damaged = content.clone();
             damage(&mut damaged, at);
             fs::write(&damaged_file, damaged).unwrap();
-            check(attempt(case.path(), is_journal(&file)), &damaged_file, at);
+            check(attempt(case.path()), &damaged_file, at);
         }
     }
 }
@@ -144,7 +139,7 @@ fn a_cut_journal_is_refused_and_keeps_a_prefix_without_a_ledger() {
     damage_each(is_journal, 97, CUT, |outcome, journal, at| {
         assert!(matches!(outcome, Outcome::Refused), "cut at {at}: {outcome:?}");
         fs::remove_file(journal.with_file_name(ledger::FILE)).unwrap();
-        let outcome = attempt(journal.parent().unwrap(), true);
+        let outcome = attempt(journal.parent().unwrap());
         let left = batches::find_all(&fs::read(journal).unwrap()).count() as u32;
         if (1..=BATCHES / 2).contains(&left) {
             return assert!(matches!(outcome, Outcome::Refused), "the tables are ahead of the cut at {at}");
@@ -153,7 +148,8 @@ fn a_cut_journal_is_refused_and_keeps_a_prefix_without_a_ledger() {
             panic!("cut at {at}: {outcome:?}");
         };
         assert!((BATCHES / 2 + 1..BATCHES).contains(&batches), "cut at {at}: {batches} batches are left");
-        let dropped = at as u64 - fs::metadata(journal).unwrap().len();
+        let kept = batches::find_all(&fs::read(journal).unwrap()).last().map_or(0, |(bytes, _)| bytes.end);
+        let dropped = (at - kept) as u64;
         assert_eq!(discarded_bytes > 0, dropped > 0, "cut at {at}");
         assert!(discarded_bytes <= dropped, "cut at {at}");
     });
@@ -213,7 +209,7 @@ fn a_corrupt_obsolete_manifest_is_harmless() {
     let dir = tempfile::tempdir().unwrap();
     make(dir.path());
     fs::write(dir.path().join("keyspaces/1/v999"), b"rubbish").unwrap();
-    let outcome = attempt(dir.path(), false);
+    let outcome = attempt(dir.path());
     assert!(
         matches!(outcome, Outcome::Opened { batches: BATCHES, read_failed: false, discarded_bytes: 0 }),
         "{outcome:?}"
@@ -236,7 +232,7 @@ fn a_lost_file_or_space_is_refused() {
         } else {
             fs::remove_file(path).unwrap()
         }
-        let outcome = attempt(case.path(), false);
+        let outcome = attempt(case.path());
         assert!(matches!(outcome, Outcome::Refused), "{name}: {outcome:?}");
     }
 }

@@ -2,7 +2,7 @@
 
 use rustix::process::{Resource, getrlimit};
 
-/// The size of the descriptor cache, which fjall and `table_reader.rs` share.
+/// The size of the descriptor cache, which `lsm-tree` and `table_reader.rs` share.
 pub(super) fn for_tables() -> usize {
     (file_limit() / 8).clamp(1, 900) as usize
 }
@@ -25,7 +25,7 @@ fn file_limit() -> u64 {
 mod tests {
     use std::process::Command;
 
-    use ::fjall::{AbstractTree, SeqNo};
+    use lsm_tree::{AbstractTree, SeqNo};
     use rustix::process::{Rlimit, setrlimit};
 
     use super::super::tests::{flush, open};

@@ -28,7 +28,7 @@ struct HeldFile {
     cached_bytes: Option<u64>,
 }
 
-/// Files that fjall has deleted or will delete.
+/// Tables and journals that have been deleted or will be.
 #[derive(Default)]
 pub(super) struct Disposal {
     held: Vec<HeldFile>,
@@ -38,7 +38,7 @@ pub(super) struct Disposal {
 }
 
 impl Disposal {
-    /// Opens a file before fjall deletes it. One that cannot be opened, or exceeds the limit, is freed at once.
+    /// Opens a file before it is deleted. One that cannot be opened, or exceeds the limit, is freed at once.
     pub fn hold(&mut self, path: PathBuf) {
         if self.held.len() + self.deleted.len() < descriptors::for_disposal()
             && let Ok(file) = OpenOptions::new().write(true).open(&path)

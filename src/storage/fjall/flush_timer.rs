@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use super::store::Store;
 use crate::Space;
-use crate::StorageError;
 
 /// Random, so that the replicas of a partition do not flush at the same time.
 pub(super) const INTERVAL: Range<Duration> = Duration::from_secs(300)..Duration::from_secs(600);
@@ -21,15 +20,15 @@ impl FlushTimer {
         FlushTimer { due: now + rand::random_range(INTERVAL) }
     }
 
-    pub fn poll(&mut self, store: &Store, now: Instant) -> Result<(), StorageError> {
+    pub fn poll(&mut self, store: &Store, now: Instant) {
         // A second sealed memtable would stop all writes. On a full disk, `reclaim.rs` decides when to flush.
         if now < self.due || store.view.load().is_flushing() || store.budget.is_short() {
-            return Ok(());
+            return;
         }
         *self = FlushTimer::new(now);
         // No batch comes between the keyspaces, so their tables are consistent without the journal.
         let writer = store.writer();
-        let mut trees = Space::ALL.into_iter().filter(|space| !store.integrity.is_compaction_blocked(*space));
-        trees.try_for_each(|space| writer.flush(space))
+        let trees = Space::ALL.into_iter().filter(|space| !store.integrity.is_compaction_blocked(*space));
+        trees.for_each(|space| writer.flush(space));
     }
 }

@@ -1,26 +1,23 @@
-//! The threads that flush full memtables, no faster than the writes require.
+//! Writes sealed memtables to tables, no faster than the writes require, and then deletes the journals that they
+//! needed.
 //!
-//! Fjall writes a memtable at full speed, and journal fsyncs wait up to 100 ms behind that. A flusher takes the
-//! keyspace's flush lock before the memtable is sealed. Fjall's worker then still rotates and deletes the journals, but
-//! finds nothing to write. Without a free flusher, the worker flushes as usual.
+//! At full speed, a flush would make the journal's fsyncs wait for up to 100 ms.
 
-use std::convert::Infallible;
 use std::io;
-use std::sync::mpsc::{self, Receiver, Sender};
-use std::sync::{Arc, Mutex};
-use std::thread::{self, JoinHandle};
+use std::ops::Bound;
+use std::sync::Arc;
 
-use ::fjall::{AbstractTree, Error, Keyspace, PersistMode, Slice};
 use kv_core::sync::lock;
-use lsm_tree::Memtable;
+use lsm_tree::{AbstractTree, SeqNo};
 
+use super::memtable::Memtable;
 use super::pacing::CompactionPacer;
+use super::pool::Pool;
 use super::store::Store;
 use super::throttle;
-use super::tree_view::memory_bytes;
-use crate::Space;
+use crate::{Space, StorageError};
 
-pub(super) const THREADS: usize = 2;
+const THREADS: usize = 3;
 /// A flush pauses as a compaction does, after this much. It takes about a millisecond.
 const STEP_BYTES: u64 = 160 << 10;
 /// A flush should end before the next memtable is this full.
@@ -32,122 +29,88 @@ const URGENT: f64 = 0.75;
 /// The schedule is renewed after this fraction of the entries.
 const SCHEDULE_PROGRESS: f64 = 1.0 / 32.0;
 
-struct Request {
+pub(super) fn start(store: &Arc<Store>, pacer: &CompactionPacer) -> io::Result<Pool> {
+    let requests = store.flushes.clone();
+    let store = store.clone();
+    let pacer = pacer.clone();
+    Pool::start("kv-flush", THREADS, requests, move |space| {
+        // The engine also reports the failure to the next write.
+        if let Err(error) = run(&store, &pacer, space) {
+            log::error!("cannot flush a memtable: {error}");
+        }
+    })
+}
+
+fn run(store: &Store, pacer: &CompactionPacer, space: Space) -> Result<(), StorageError> {
+    let failed = |error: io::Error| store.write_failed(error);
+    if store.journal.is_full() {
+        // This leaves little for the fsync that holds up the writes.
+        store.sync()?;
+        let _writer = store.writer();
+        // A journal must not be sealed with the part of a batch that has failed.
+        if store.journal.is_full() && !store.is_poisoned() {
+            store.journal.start_next().map_err(failed)?;
+        }
+    }
+    flush_sealed(store, Some(pacer), space)?;
+    store.refresh();
+    let first_needed = || {
+        let view = store.view.load();
+        let memtables = view.trees.iter().flat_map(|tree| &tree.memtables);
+        memtables.filter_map(|memtable| memtable.journal_position()).min().unwrap_or(u64::MAX)
+    };
+    store.journal.delete_unneeded(first_needed).map_err(failed)
+}
+
+/// Flushes all sealed memtables of the keyspace, oldest first. The caller may hold the store's writer.
+pub(super) fn flush_sealed(store: &Store, pacer: Option<&CompactionPacer>, space: Space) -> Result<(), StorageError> {
+    let keyspace = store.keyspace(space);
+    let _flushing = keyspace.tree.get_flush_lock();
+    let next = *lock(&keyspace.flushed_below);
+    let sealed = store.view.load().tree(space).memtables[1..].to_vec();
+    for memtable in sealed.into_iter().rev().filter(|memtable| memtable.id >= next) {
+        store.check()?;
+        // Otherwise a power loss could keep the part of a batch that is in this table, and lose the rest.
+        if !store.ledger.is_synced(memtable.highest_seqno()) {
+            store.sync()?;
+        }
+        write_tables(store, pacer, space, &memtable).map_err(|error| store.write_failed(error))?;
+    }
+    Ok(())
+}
+
+fn write_tables(
+    store: &Store,
+    pacer: Option<&CompactionPacer>,
     space: Space,
-    /// Dropped once the flusher has the flush lock.
-    locked: Sender<Infallible>,
-    sealed: Receiver<Arc<Memtable>>,
-    /// The flusher's own channel, which it returns to the idle ones.
-    channel: Sender<Request>,
-}
-
-/// `None` unless the flushers are running.
-#[derive(Default)]
-pub(super) struct IdleFlushers(Mutex<Option<Vec<Sender<Request>>>>);
-
-impl IdleFlushers {
-    /// Passes the active memtable to a flusher if possible. `rotate` returns whether it has sealed that.
-    pub fn seal<E>(
-        &self,
-        keyspace: &Keyspace,
-        space: Space,
-        rotate: impl FnOnce() -> Result<bool, E>,
-    ) -> Result<(), E> {
-        let memtable = keyspace.tree.active_memtable();
-        // An earlier flush would have the lock, and its table must be registered first.
-        let is_paced = memtable.size() > STEP_BYTES && keyspace.tree.sealed_memtable_count() == 0;
-        let flusher = is_paced.then(|| self.reserve(space)).flatten();
-        // Fjall may have sealed a memtable by itself meanwhile.
-        let is_oldest =
-            keyspace.tree.active_memtable().id() == memtable.id() && keyspace.tree.sealed_memtable_count() == 0;
-        if rotate()?
-            && let Some(flusher) = flusher.filter(|_| is_oldest)
-        {
-            drop(flusher.send(memtable));
-        }
-        Ok(())
-    }
-
-    /// Returns once a flusher has the keyspace's flush lock.
-    fn reserve(&self, space: Space) -> Option<Sender<Arc<Memtable>>> {
-        let channel = lock(&self.0).as_mut()?.pop()?;
-        let ((locked, has_lock), (sender, sealed)) = (mpsc::channel(), mpsc::channel());
-        channel.clone().send(Request { space, locked, sealed, channel }).ok()?;
-        let Err(_) = has_lock.recv();
-        Some(sender)
-    }
-}
-
-/// Dropping this waits for the running flushes.
-pub(super) struct Flushers {
-    store: Arc<Store>,
-    threads: Vec<JoinHandle<()>>,
-}
-
-impl Flushers {
-    pub fn start(store: &Arc<Store>, pacer: &CompactionPacer) -> io::Result<Flushers> {
-        let mut flushers = Flushers { store: store.clone(), threads: vec![] };
-        for _ in 0..THREADS {
-            let (sender, requests) = mpsc::channel();
-            lock(&store.flushers.0).get_or_insert_default().push(sender);
-            let (store, pacer) = (store.clone(), pacer.clone());
-            flushers.threads.push(thread::Builder::new().name("kv-flush".into()).spawn(move || {
-                for Request { space, locked, sealed, channel } in requests {
-                    let _flushing = store.keyspace(space).tree.get_flush_lock();
-                    drop(locked);
-                    if let Ok(memtable) = sealed.recv()
-                        && let Err(error) = flush(&store, &pacer, space, &memtable)
-                    {
-                        store.write_failed(error);
-                    }
-                    if let Some(idle) = lock(&store.flushers.0).as_mut() {
-                        idle.push(channel);
-                    }
-                }
-            })?);
-        }
-        Ok(flushers)
-    }
-}
-
-impl Drop for Flushers {
-    fn drop(&mut self) {
-        *lock(&self.store.flushers.0) = None;
-        // A panic has already been logged.
-        self.threads.drain(..).for_each(|thread| drop(thread.join()));
-    }
-}
-
-fn flush(store: &Store, pacer: &CompactionPacer, space: Space, memtable: &Memtable) -> Result<(), Error> {
-    // Otherwise a power loss could keep the part of a batch that is in this table, and lose the rest.
-    store.ledger.sync(|| store.database.persist(PersistMode::SyncData))?;
-    let (mut step_bytes, mut last, count) = (0, None::<Slice>, memtable.len() as f64);
+    memtable: &Memtable,
+) -> lsm_tree::Result<()> {
+    let count = memtable.key_count() as f64;
+    let mut step_bytes = 0;
     let mut schedule = Schedule::default();
-    let paced = memtable.iter().enumerate().filter_map(|(index, entry)| {
-        let key = &entry.key.user_key;
-        if last.replace(key.clone()).as_ref() == Some(key) {
-            return None;
-        }
-        step_bytes += (key.len() + entry.value.len()) as u64;
+    let entries = memtable.entries((Bound::Unbounded, Bound::Unbounded), SeqNo::MAX);
+    let paced = entries.enumerate().map(|(index, entry)| {
+        step_bytes += (entry.key.user_key.len() + entry.value.len()) as u64;
         if step_bytes >= STEP_BYTES {
             step_bytes = 0;
-            if may_pause(store, space, &mut schedule, index as f64 / count) {
+            if let Some(pacer) = pacer.filter(|_| may_pause(store, space, &mut schedule, index as f64 / count)) {
                 pacer.pause();
             }
         }
-        Some(Ok(entry))
+        Ok(entry)
     });
-    let lsm = &store.keyspace(space).tree;
-    if let Some((tables, _)) = lsm.flush_to_tables(paced)? {
-        lsm.register_tables(&tables, None, None, &[memtable.id()], store.database.visible_seqno())?;
-    }
+    let keyspace = store.keyspace(space);
+    let tables = keyspace.tree.flush_to_tables(paced)?.map(|(tables, _)| tables).unwrap_or_default();
+    let mut flushed_below = lock(&keyspace.flushed_below);
+    keyspace.tree.register_tables(&tables, None, None, &[], store.visible_seqno())?;
+    *flushed_below = memtable.id + 1;
     Ok(())
 }
 
 /// `progress` is the fraction of the entries that the flush has written.
 fn may_pause(store: &Store, space: Space, schedule: &mut Schedule, progress: f64) -> bool {
     let view = store.view.load();
-    let filled = memory_bytes(&view.tree(space).memtables[0]) as f64 / store.memtables.typical_bytes as f64;
+    let filled = view.tree(space).memtables[0].memory_bytes() as f64 / store.memtables.typical_bytes as f64;
     schedule.is_ahead(progress, filled) && filled.max(throttle::pressure(&view, &store.memtables)) < URGENT
 }
 
@@ -172,6 +135,10 @@ impl Schedule {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
     use super::super::memtables::AGE_BYTES_MAX;
     use super::super::tests::{flush, open, until};
     use super::*;
@@ -216,7 +183,6 @@ mod tests {
             engine.store.view.load().tree(Space::Objects).tables.iter().map(|table| table.metadata.item_count),
         );
         assert_eq!(counts, [500, 500]);
-        assert!(engine.store.database.write_buffer_size() > 1_000_000, "fjall counts only its own flushes");
         drop(engine);
         let engine = open(dir.path());
         assert!((0..500u16).all(|key| engine.get(Space::Objects, &key.to_be_bytes()).unwrap() == value(key, 2)));
@@ -226,20 +192,22 @@ mod tests {
     fn an_old_memtable_is_flushed_before_the_journals_reach_their_limit() {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path());
-        let write = |space, bytes: u64| {
+        let incompressible = Bytes::from_iter(StdRng::seed_from_u64(1).random_iter::<u8>().take(1 << 20));
+        let write = |space| {
             let mut batch = Batch::default();
-            batch.put(space, &b"key"[..], vec![0; bytes as usize]);
+            batch.put(space, &b"key"[..], incompressible.clone());
             engine.apply(batch).unwrap();
         };
         let hints = || engine.store.view.load().trees[Space::Hints as usize].clone();
-        write(Space::Hints, 2 * STEP_BYTES);
-        for _ in 0..8 {
-            (0..20).for_each(|_| write(Space::Objects, AGE_BYTES_MAX / 160));
-            assert_eq!(hints().memtables[0].len(), 1);
-            flush(&engine, Space::Objects);
+        write(Space::Hints);
+        while engine.store.journal.position() < AGE_BYTES_MAX {
+            assert_eq!(hints().memtables[0].key_count(), 1);
+            until("no flush is running", || !engine.store.view.load().is_flushing());
+            write(Space::Objects);
         }
-        write(Space::Objects, 1);
-        assert!(hints().memtables[0].is_empty());
+        until("no flush is running", || !engine.store.view.load().is_flushing());
+        write(Space::Objects);
         until("the hints are flushed", || hints().tables.bytes() > 0);
+        until("the first journal is deleted", || !dir.path().join("0.jnl").exists());
     }
 }

@@ -1,4 +1,4 @@
-//! Estimates the disk space taken by objects that were overwritten or removed, which fjall does not know.
+//! Estimates the disk space taken by objects that were overwritten or removed, which `lsm-tree` does not know.
 //!
 //! The caller reports the size of each object that it replaces, and the [reclaimer](super::reclaim) subtracts what
 //! flushes and compactions have freed. The estimate is stored along with other writes, so it survives a restart.

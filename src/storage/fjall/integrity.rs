@@ -14,7 +14,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use ::fjall::LsmError;
+use lsm_tree::Error as LsmError;
 
 use super::pacing::CompactionPacer;
 use super::store::Store;
@@ -71,7 +71,7 @@ pub(super) fn on_compaction_failed(store: &Store, space: Space, error: &LsmError
 /// Repeats the reads that have failed. Call it about once a second.
 pub(super) fn poll(store: &Store, pacer: &CompactionPacer) {
     let view = store.view.load_full();
-    // Fjall does not say why one of its workers has failed, nor whether a compaction's `EIO` was from a read.
+    // A compaction does not say whether its `EIO` was from a read.
     if store.is_poisoned() && store.integrity.damage().is_none() && !store.integrity.has_searched.swap(true, Relaxed) {
         read_until_error(&view, pacer);
     }
@@ -215,7 +215,7 @@ mod tests {
     fn an_unexplained_failure_starts_a_search_for_damage() {
         let dir = tempfile::tempdir().unwrap();
         let engine = damaged_engine(dir.path());
-        engine.store.write_failed(::fjall::Error::Poisoned);
+        engine.store.write_failed(std::io::Error::other("the disk has failed"));
         until("the damage is found", || engine.damage().is_some());
     }
 }

@@ -1,8 +1,7 @@
-//! Checks and repairs the journals before fjall recovers from them.
+//! Checks and repairs the journals before they are [replayed](super::replay).
 //!
-//! A power loss leaves an arbitrary subset of the last journal's unsynced sectors. Fjall truncates a journal after the
-//! last readable batch if what follows is not a batch, but fails if it is a batch with a wrong checksum. This module
-//! truncates a torn tail, and fails on damage to synced data, which needs a [salvage](super::salvage):
+//! A power loss leaves an arbitrary subset of the last journal's unsynced sectors. This module truncates a torn tail,
+//! and fails on damage to synced data, which needs a [salvage](super::salvage):
 //!
 //! - No batch that the [ledger](super::ledger) records as synced may be missing, or follow unreadable data.
 //! - Earlier journals were synced when the next one was started, so they have no torn tail.
@@ -12,8 +11,7 @@
 //!
 //! The remainder is rewritten, because it may exist only in the page cache ([`disk::write_again`]).
 //!
-//! Fjall logs what it truncates only at its lowest levels, so this module compares lengths. Every batch ends in a
-//! nonzero byte and unwritten space is zero, so the last nonzero byte marks the end of the data.
+//! Every batch ends in a nonzero byte and unwritten space is zero, so the last nonzero byte marks the end of the data.
 
 use std::fs::File;
 use std::io::{self, BufReader};
@@ -39,22 +37,12 @@ const UNWRITTEN_BYTES_MIN: usize = 16;
 /// The journals of a database that is about to be opened, oldest first.
 pub(super) struct Journals(pub Vec<Journal>);
 
-/// Kept open, because recovery may delete the file before its length is read again.
 pub(super) struct Journal {
     pub number: u64,
     pub path: PathBuf,
     file: File,
     /// The offset after the last nonzero byte.
     pub end: u64,
-}
-
-/// The complete batches of a journal that has some.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct JournalExtent {
-    /// Sequence numbers.
-    pub first: u64,
-    pub last: u64,
-    pub batches: u64,
 }
 
 /// What a pass over the journals has found so far.
@@ -64,7 +52,7 @@ struct Scan {
     known: KnownBatch,
     /// The journal that contradicts it.
     foreign: Option<u64>,
-    extents: Vec<JournalExtent>,
+    last_seqno: Option<u64>,
 }
 
 impl Journals {
@@ -87,8 +75,8 @@ impl Journals {
     }
 
     /// Truncates a torn tail and makes the rest durable. Fails if the journals are missing or corrupt, or have a
-    /// corrupt sequence number. The database must not be open.
-    pub fn repair(&self, directory: &Path, was_clean: bool) -> Result<Vec<JournalExtent>, StorageError> {
+    /// corrupt sequence number. Returns the bytes that it has truncated. The database must not be open.
+    pub fn repair(&self, directory: &Path, was_clean: bool) -> Result<u64, StorageError> {
         if let Some(path) = cut::resized_journals(directory)?.first() {
             return Err(StorageError::corrupt(path, "it has been removed or resized since the last clean shutdown"));
         }
@@ -102,7 +90,7 @@ impl Journals {
             check: ledgers.journal_check(),
             known,
             foreign: None,
-            extents: vec![],
+            last_seqno: None,
         };
         for journal in sealed {
             let whole = journal.whole_bytes(&mut scan)?;
@@ -124,8 +112,10 @@ impl Journals {
         let at_path = |error| StorageError::io(&last.path, error);
         if is_torn {
             last.file.set_len(whole).map_err(at_path)?;
+            let path = last.path.display();
+            log::error!("recovery dropped {} unreadable bytes at the end of {path} (kept: {whole})", last.end - whole);
         }
-        disk::write_again(&last.file, whole).map(|()| scan.extents).map_err(at_path)
+        disk::write_again(&last.file, whole).map(|()| last.end.saturating_sub(whole)).map_err(at_path)
     }
 
     fn check_complete(&self, directory: &Path, scan: &Scan) -> Result<(), StorageError> {
@@ -145,29 +135,10 @@ impl Journals {
         if self.0.windows(2).any(|pair| pair[0].number + 1 != pair[1].number) {
             return Err(incomplete(directory, "a journal is missing"));
         }
-        if let Some(extent) = scan.extents.last()
-            && manifest::highest_flushed(directory)? > Some(extent.last)
-        {
+        if scan.last_seqno.is_some() && manifest::highest_flushed(directory)? > scan.last_seqno {
             return Err(incomplete(directory, "the journal ends before writes that were flushed"));
         }
         Ok(())
-    }
-
-    /// Bytes of data truncated since [`Journals::open`].
-    pub fn discarded_bytes(&self) -> Result<u64, StorageError> {
-        let mut discarded = 0;
-        for Journal { path, file, end, .. } in &self.0 {
-            let left = file.metadata().map_err(|error| StorageError::io(path, error))?.len();
-            if left < *end {
-                log::error!(
-                    "recovery dropped {} unreadable bytes at the end of {} (kept: {left})",
-                    end - left,
-                    path.display()
-                );
-                discarded += end - left;
-            }
-        }
-        Ok(discarded)
     }
 }
 
@@ -175,18 +146,14 @@ impl Journal {
     /// The length of the prefix that consists of complete batches.
     fn whole_bytes(&self, scan: &mut Scan) -> Result<u64, StorageError> {
         let mut batches = Batches::new(BufReader::with_capacity(1 << 16, &self.file));
-        let mut extent = None;
         while let Some(number) = batches.next_number().map_err(|error| StorageError::io(&self.path, error))? {
             scan.sequence.take(number).map_err(|damage| StorageError::corrupt(&self.path, damage))?;
             if scan.known.contradicts(number, batches.fingerprint()) {
                 scan.foreign = Some(self.number);
             }
             scan.check.on_batch(number);
-            let extent = extent.get_or_insert(JournalExtent { first: number, last: number, batches: 0 });
-            extent.last = number;
-            extent.batches += 1;
+            scan.last_seqno = Some(number);
         }
-        scan.extents.extend(extent);
         Ok(batches.end())
     }
 

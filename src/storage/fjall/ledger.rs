@@ -1,9 +1,9 @@
 //! The `ledger` file, which shows whether the journals have lost batches that were fsynced.
 //!
-//! Fjall cannot tell a lost journal from one that it has deleted, nor a truncated journal from a torn write. This file
-//! has an entry for each memtable that is not flushed yet: the sequence number of its first batch, and the number of
-//! batches that were fsynced from there on. Fjall deletes its journals in order, so all those batches must exist until
-//! the memtable is flushed. A flush writes a new manifest, so an entry also names the manifest that it holds for.
+//! The journals alone cannot tell a lost journal from one that was deleted, nor a truncated journal from a torn write.
+//! This file has an entry for each memtable that is not flushed yet: the sequence number of its first batch, and the
+//! number of batches that were fsynced from there on. Journals are deleted in order, so all those batches must exist
+//! until the memtable is flushed. A flush writes a new manifest, so an entry also names the manifest that it holds for.
 //!
 //! An outdated copy of the file therefore demands less, but nothing wrong. That is why the file can be written after
 //! each fsync of the journal without an fsync of its own. After a process crash it covers every fsynced batch, and
@@ -20,27 +20,25 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Mutex;
 
-use ::fjall::{AbstractTree, Keyspace, SeqNo};
 use bytes::BufMut;
 use kv_core::sync::lock;
+use lsm_tree::SeqNo;
 
 pub(super) use self::check::{JournalCheck, LedgerState, StoredLedgers};
-use super::journal::JournalExtent;
+use super::keyspaces::{FJALL_KEYSPACE, Keyspace, Keyspaces};
 use super::origin::{DatabaseId, KnownBatch};
-use super::store::Keyspaces;
-use super::tree_view::{TreeView, memtables_of};
+use super::tree_view::Tables;
 use super::versions::Versions;
+use super::view::View;
 use super::{cut, manifest};
 use crate::progress::{Progress, SECTOR_BYTES, seal};
-use crate::{StorageError, disk};
+use crate::{Space, StorageError, disk};
 
 pub(super) const FILE: &str = "ledger";
 /// An empty file that tells a lost ledger from a database of a release up to 0.1.4, which has none.
 pub(super) const MARKER: &str = "has-ledger";
 
 const FORMAT: u8 = 1;
-/// The directory of the keyspace in which fjall lists the others.
-const FJALL_KEYSPACE: u16 = 0;
 const ENTRY_BYTES: usize = size_of::<u16>() + 3 * size_of::<u64>();
 
 /// A place in the journals.
@@ -59,12 +57,10 @@ struct Entry {
     /// The number of a manifest whose tables lack the memtable.
     manifest: u64,
     start: Position,
-    /// Whether the memtable may begin later than `start`. Such an entry demands no batch.
-    is_lower_bound: bool,
 }
 
 #[derive(Default)]
-struct State {
+pub(super) struct LedgerEntries {
     entries: Vec<Entry>,
     committed: Position,
     last_batch: KnownBatch,
@@ -76,28 +72,28 @@ struct State {
 pub(super) struct Ledger {
     file: File,
     copy: Option<Progress>,
-    state: Mutex<State>,
+    state: Mutex<LedgerEntries>,
 }
 
 impl Ledger {
-    /// Starts with the memtables that fjall has recovered from `journals`, which must be durable.
-    pub fn open(database: &Path, spaces: &Keyspaces, journals: &[JournalExtent]) -> Result<Ledger, StorageError> {
+    /// Starts with the batches that recovery has replayed, which must be durable.
+    pub fn open(database: &Path, spaces: &Keyspaces, replayed: LedgerEntries) -> Result<Ledger, StorageError> {
         let stored = StoredLedgers::read(database)?;
-        Ledger::write_initial(database, &stored, State::recovered(spaces, journals), spaces)
-            .map_err(|error| StorageError::io(database, error))
+        let state = LedgerEntries { synced: replayed.committed, ..replayed };
+        Ledger::write_initial(database, &stored, state, spaces).map_err(|error| StorageError::io(database, error))
     }
 
     fn write_initial(
         database: &Path,
         stored: &StoredLedgers,
-        mut state: State,
+        mut state: LedgerEntries,
         spaces: &Keyspaces,
     ) -> io::Result<Ledger> {
         let joined = stored.identity.as_ref().filter(|identity| identity.joined.is_some());
         state.versions.store = joined.map(|identity| identity.store);
         let id = stored.versions().database.unwrap_or_else(DatabaseId::random);
         state.versions.database = Some(id);
-        for keyspace in spaces.iter().map(directory_number).chain([FJALL_KEYSPACE]) {
+        for keyspace in spaces.all.iter().map(|space| space.id).chain([FJALL_KEYSPACE]) {
             let tree = manifest::tree_path(database, keyspace);
             // A full disk must not prevent the start.
             if id.mark_keyspace(&tree).is_err() {
@@ -123,33 +119,19 @@ impl Ledger {
         Ok(Ledger { state: Mutex::new(state), ..ledger })
     }
 
-    fn write(&self, state: &State) -> io::Result<()> {
+    fn write(&self, state: &LedgerEntries) -> io::Result<()> {
         let sectors = [state.encode(), state.versions.encode()];
         self.file.write_all_at(sectors.as_flattened(), 0)?;
         self.copy.as_ref().map_or(Ok(()), |copy| copy.record_ledger(sectors.as_flattened()))
     }
 
-    /// Records a batch. The views of the `changed` keyspaces must precede it.
-    pub fn on_commit<'a>(&self, changed: impl Iterator<Item = (&'a Keyspace, &'a TreeView)>, batch: KnownBatch) {
-        let state = &mut *lock(&self.state);
-        let seqnos = &batch.seqnos;
-        let start = Position { batches: state.committed.batches, seqno: seqnos.start };
-        for (space, view) in changed {
-            let keyspace = directory_number(space);
-            let memtable = view.memtables[0].id();
-            if !state.entries.iter().any(|known| known.keyspace == keyspace && known.memtable == memtable) {
-                state.entries.push(Entry {
-                    keyspace,
-                    memtable,
-                    manifest: view.tables.version,
-                    start,
-                    is_lower_bound: false,
-                });
-            }
-            // Fjall does not journal an empty batch, so only one that changes a keyspace counts.
-            state.committed = Position { batches: start.batches + 1, seqno: seqnos.end };
-            state.last_batch = batch.clone();
-        }
+    /// See [`LedgerEntries::on_commit`].
+    pub fn on_commit(&self, spaces: &Keyspaces, view: &View, is_changed: [bool; Space::ALL.len()], batch: KnownBatch) {
+        lock(&self.state).on_commit(spaces, view, is_changed, batch);
+    }
+
+    pub fn is_synced(&self, seqno: SeqNo) -> bool {
+        seqno < lock(&self.state).synced.seqno
     }
 
     /// Runs an fsync of the journals, and records the batches that it covers.
@@ -169,15 +151,12 @@ impl Ledger {
     }
 
     /// Renews the entries of a keyspace after a flush or a compaction.
-    pub fn on_tables_changed(&self, space: &Keyspace) {
-        // In this order, so that the manifest lacks every memtable that is found unflushed.
-        let manifest = space.tree.current_version().id();
-        let (active, sealed) = memtables_of(space);
-        let oldest = active.id().saturating_sub(sealed as u64);
-        let keyspace = directory_number(space);
+    pub fn on_tables_changed(&self, space: &Keyspace, tables: &Tables) {
+        let manifest = tables.version;
+        let keyspace = space.id;
         let mut state = lock(&self.state);
         let before = state.encode();
-        state.entries.retain(|entry| entry.keyspace != keyspace || entry.memtable >= oldest);
+        state.entries.retain(|entry| entry.keyspace != keyspace || entry.memtable >= tables.flushed_below);
         for entry in state.entries.iter_mut().filter(|entry| entry.keyspace == keyspace) {
             entry.manifest = entry.manifest.max(manifest);
         }
@@ -195,7 +174,7 @@ pub(super) fn reset(database: &Path) -> Result<(), StorageError> {
     let stored = StoredLedgers::read(database)?;
     // The sequence numbers of lost batches will be used again.
     let versions = Versions { synced_batch: KnownBatch::default(), ..stored.versions() };
-    let sectors = [State::default().encode(), versions.encode()];
+    let sectors = [LedgerEntries::default().encode(), versions.encode()];
     cut::write(database, FILE, sectors.as_flattened())?;
     let at_path = |error| StorageError::io(database, error);
     if let Some(copy) = stored.open_copy(database).map_err(at_path)? {
@@ -204,40 +183,32 @@ pub(super) fn reset(database: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-fn directory_number(space: &Keyspace) -> u16 {
-    space.id() as u16
-}
-
 fn log_failure(written: io::Result<()>) {
     if let Err(error) = written {
         log::debug!("cannot update the ledger of the journals: {error}");
     }
 }
 
-impl State {
-    fn recovered(spaces: &Keyspaces, journals: &[JournalExtent]) -> State {
-        let mut state = State::default();
-        let mut starts = vec![];
-        for journal in journals {
-            starts.push(Position { batches: state.synced.batches, seqno: journal.first });
-            state.synced = Position { batches: state.synced.batches + journal.batches, seqno: journal.last + 1 };
-        }
-        state.committed = state.synced;
-        for space in spaces {
-            let keyspace = directory_number(space);
-            let manifest = space.tree.current_version().id();
-            let (active, sealed) = memtables_of(space);
-            let recovered = active.id().saturating_sub(sealed as u64)..active.id() + u64::from(!active.is_empty());
-            // Recovery makes at most one memtable of each journal, so a memtable is from this journal or an older one.
-            for (memtable, &start) in recovered.clone().rev().zip(starts.iter().rev()) {
-                state.entries.push(Entry { keyspace, memtable, manifest, start, is_lower_bound: false });
-            }
-            if let Some(memtable) = recovered.clone().next_back().filter(|_| recovered.count() < starts.len()) {
-                state.entries.push(Entry { keyspace, memtable, manifest, start: starts[0], is_lower_bound: true });
+impl LedgerEntries {
+    /// Records a batch that has changed the active memtables of some keyspaces.
+    pub fn on_commit(
+        &mut self,
+        spaces: &Keyspaces,
+        view: &View,
+        is_changed: [bool; Space::ALL.len()],
+        batch: KnownBatch,
+    ) {
+        let start = Position { batches: self.committed.batches, seqno: batch.seqnos.start };
+        for index in (0..Space::ALL.len()).filter(|index| is_changed[*index]) {
+            let keyspace = spaces.all[index].id;
+            let tree = &view.trees[index];
+            let memtable = tree.memtables[0].id;
+            if !self.entries.iter().any(|known| known.keyspace == keyspace && known.memtable == memtable) {
+                self.entries.push(Entry { keyspace, memtable, manifest: tree.tables.version, start });
             }
         }
-        state.entries.sort_by_key(|entry| entry.start);
-        state
+        self.committed = Position { batches: start.batches + 1, seqno: batch.seqnos.end };
+        self.last_batch = batch;
     }
 
     fn encode(&self) -> [u8; SECTOR_BYTES] {
@@ -253,7 +224,7 @@ impl State {
             rest.put_u16(entry.keyspace);
             rest.put_u64(entry.manifest);
             rest.put_u64(entry.start.seqno);
-            rest.put_u64(if entry.is_lower_bound { 0 } else { self.synced.batches - entry.start.batches });
+            rest.put_u64(self.synced.batches - entry.start.batches);
         }
     }
 }

@@ -1,16 +1,15 @@
 //! Frees obsolete memtables and tables off the paths of reads and writes.
 //!
-//! The last reference frees tens of megabytes in small allocations, or deletes a file, which takes 20 to 200 ms. Fjall
-//! would drop it under a lock that every write takes, and only when the next memtable fills. This module ends fjall's
-//! references as soon as possible, so that those of a [retired view](super::store::Store::retired) are the last.
+//! The last reference frees tens of megabytes, or deletes a file, which takes 20 to 200 ms. A tree would drop it under
+//! its lock, and only with its next version. This module ends the trees' references as soon as possible, so that those
+//! of a [retired view](super::store::Store::retired) are the last.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::fs;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use ::fjall::AbstractTree;
 use kv_core::sync::lock;
+use lsm_tree::AbstractTree;
 
 use super::compactors::{TABLE_BYTES, merge_width};
 use super::disposal::Disposal;
@@ -18,14 +17,11 @@ use super::numbered::number;
 use super::space_budget::Needs;
 use super::store::Store;
 use super::tables_folder;
-use super::tree_view::{TreeView, memory_bytes};
+use super::tree_view::TreeView;
 use crate::Space;
 
 /// Polls between two measurements of the unused tables.
 const MEASURE_POLLS: u64 = 50;
-/// How long a poll frees memory at the full share, and how many entries it frees between two readings of the clock.
-const FREEING_TIME: Duration = Duration::from_millis(30);
-const FREEING_STEP: usize = 64;
 
 /// Follows the table files of one keyspace.
 pub(super) struct TableFiles {
@@ -44,7 +40,7 @@ impl TableFiles {
     }
 
     /// Passes the replaced tables to `disposal`, and returns whether the tables have changed. Call it every few
-    /// milliseconds, before [`ViewCollector::poll`].
+    /// milliseconds, before [`free_retired_views`].
     pub fn poll(&mut self, store: &Store, view: &TreeView, disposal: &mut Disposal) -> bool {
         let keyspace = store.keyspace(self.space);
         let has_changed = self.version.replace(view.tables.version) != Some(view.tables.version);
@@ -56,7 +52,7 @@ impl TableFiles {
         }
         if keyspace.tree.version_free_list_len() > 0 {
             let mut history = keyspace.tree.get_version_history_lock();
-            if let Err(error) = history.maintenance(keyspace.path(), store.database.visible_seqno()) {
+            if let Err(error) = history.maintenance(keyspace.path(), store.visible_seqno()) {
                 log::debug!("cannot delete compacted tables yet; will retry: {error}");
             }
         }
@@ -77,40 +73,21 @@ impl TableFiles {
     pub fn needs(&self, view: &TreeView) -> Needs {
         let first_level_bytes = TABLE_BYTES * u64::from(merge_width(self.space, view.tables.bytes()));
         Needs {
-            in_memory_bytes: view.memtables.iter().map(|memtable| memtable.size()).sum(),
+            in_memory_bytes: view.memtables.iter().map(|memtable| memtable.data_bytes()).sum(),
             merge_bytes: merge_bytes(&view.tables.level_bytes, first_level_bytes),
             passing_bytes: self.passing_bytes,
         }
     }
 }
 
-/// Frees the retired views that no reader has, and their memtables in steps.
-#[derive(Default)]
-pub(super) struct ViewCollector {
-    /// The original size of each memtable, and an iterator that frees one of its entries per item.
-    memtables: VecDeque<(u64, Box<dyn Iterator<Item = ()>>)>,
-}
-
-impl ViewCollector {
-    /// `share` is the share of the time that background work may take.
-    pub fn poll(&mut self, store: &Store, share: f64) {
-        let unread = Vec::from_iter(lock(&store.retired).extract_if(.., |view| Arc::strong_count(view) == 1));
-        let trees = unread.into_iter().filter_map(Arc::into_inner).flat_map(|view| view.trees);
-        for memtable in trees.filter_map(Arc::into_inner).flat_map(|tree| tree.memtables).filter_map(Arc::into_inner) {
-            self.memtables.push_back((memory_bytes(&memtable), Box::new(memtable.items.into_iter().map(drop))));
-        }
-        while self.memtables.iter().map(|(bytes, _)| bytes).sum::<u64>() > store.memtables.total_bytes / 2 {
-            self.memtables.pop_front();
-        }
-        let (began, limit) = (Instant::now(), FREEING_TIME.mul_f64(share));
-        while !self.memtables.is_empty() && began.elapsed() < limit {
-            self.memtables.pop_front_if(|(_, entries)| entries.nth(FREEING_STEP).is_none());
-        }
-    }
-
-    pub fn is_busy(&self, store: &Store) -> bool {
-        !self.memtables.is_empty() || !lock(&store.retired).is_empty()
-    }
+/// Frees the retired views that no reader has, and returns whether others are left.
+pub(super) fn free_retired_views(store: &Store) -> bool {
+    let mut retired = lock(&store.retired);
+    let unread = Vec::from_iter(retired.extract_if(.., |view| Arc::strong_count(view) == 1));
+    let has_others = !retired.is_empty();
+    drop(retired);
+    drop(unread);
+    has_others
 }
 
 /// The memory of the flushed memtables that snapshots still need.
@@ -118,11 +95,11 @@ pub(super) fn pinned_bytes(store: &Store) -> u64 {
     let (current, retired) = (store.view.load(), lock(&store.retired));
     let mut seen = BTreeSet::from_iter(current.trees.iter().flat_map(|tree| &tree.memtables).map(Arc::as_ptr));
     let memtables = retired.iter().flat_map(|view| &view.trees).flat_map(|tree| &tree.memtables);
-    memtables.filter(|memtable| seen.insert(Arc::as_ptr(memtable))).map(|memtable| memory_bytes(memtable)).sum()
+    memtables.filter(|memtable| seen.insert(Arc::as_ptr(memtable))).map(|memtable| memtable.memory_bytes()).sum()
 }
 
 /// The size of the next compaction, given the level sizes: all of level 0 plus the first non-empty level. If the last
-/// level is larger than `first_level_bytes`, fjall starts a new level above it.
+/// level is larger than `first_level_bytes`, `lsm-tree` starts a new level above it.
 fn merge_bytes(levels: &[u64], first_level_bytes: u64) -> u64 {
     let Some((new, older)) = levels.split_first() else { return 0 };
     let first = older.iter().position(|bytes| *bytes > 0).filter(|first| {

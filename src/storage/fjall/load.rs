@@ -92,7 +92,7 @@ impl Load {
         }
         self.measured += elapsed;
         for (rate, tree) in self.writes.iter_mut().zip(&view.trees) {
-            rate.update(tree.memtables[0].id(), tree.memtables[0].size(), elapsed);
+            rate.update(tree.memtables[0].id, tree.memtables[0].data_bytes(), elapsed);
         }
         let earlier = mem::replace(&mut self.throttle_pauses, store.throttle.pauses());
         self.is_throttled = self.throttle_pauses > earlier;
@@ -109,7 +109,7 @@ impl Load {
     /// The share that the most urgent keyspace needs.
     pub fn compaction_share(&self, store: &Store, view: &View) -> f64 {
         let shares = self.writes.iter().zip(&view.trees).map(|(rate, tree)| {
-            let runs_left = YOUNG_RUNS_HIGH.saturating_sub(tree.tables.young_runs + tree.sealed);
+            let runs_left = YOUNG_RUNS_HIGH.saturating_sub(tree.tables.young_runs + tree.sealed());
             share(rate.bytes_per_s, runs_left as u64 * store.memtables.typical_bytes)
         });
         shares.fold(self.share_min(), f64::max)

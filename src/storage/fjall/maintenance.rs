@@ -1,4 +1,4 @@
-//! The maintenance threads, which keep fjall's background work from delaying requests or filling the disk.
+//! The maintenance threads, which keep background work from delaying requests or filling the disk.
 
 use std::convert::Infallible;
 use std::io;
@@ -7,20 +7,18 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::compactors::{Compactors, Requests};
 use super::disposal::Disposal;
 use super::flush_timer::FlushTimer;
-use super::flushers::Flushers;
-use super::integrity;
-use super::leftovers::{TableFiles, ViewCollector};
+use super::leftovers::{self, TableFiles};
 use super::load::Load;
 use super::numbered::Numbered;
 use super::pacing::CompactionPacer;
+use super::pool::{Pool, Requests};
 use super::preload::preload_new_tables;
 use super::reclaim::SpaceReclaimer;
 use super::store::Store;
-use super::tables_folder;
 use super::writeback::Writeback;
+use super::{compactors, flushers, integrity, tables_folder};
 use crate::Space;
 
 /// The polling interval while tables are being written or deleted files truncated, unless that work is slow.
@@ -41,31 +39,28 @@ const PRELOAD_CHECK: Duration = Duration::from_millis(500);
 pub(super) struct Maintenance {
     pacer: CompactionPacer,
     _threads: [Repeating; 3],
-    _flushers: Flushers,
-    _compactors: Compactors,
+    _flushers: Pool,
+    _compactors: Pool,
 }
 
 impl Maintenance {
     pub fn start(store: &Arc<Store>, pacer: CompactionPacer) -> io::Result<Maintenance> {
-        let (flushers, compactors) = (Flushers::start(store, &pacer)?, Compactors::start(store, &pacer)?);
+        let (flushers, compactors) = (flushers::start(store, &pacer)?, compactors::start(store, &pacer)?);
         let mut reclaimer = SpaceReclaimer::new(store.clone(), pacer.clone());
         let reclaim = move || {
             reclaimer.poll();
             ROOM_CHECK
         };
-        let reclaiming = Repeating::start("kv-reclaim", || reclaim)?;
+        let reclaiming = Repeating::start("kv-reclaim", reclaim)?;
         let (preloaded, preload_pacer) = (store.clone(), pacer.clone());
         let preload = move || {
             preload_new_tables(&preloaded, &preload_pacer);
             integrity::poll(&preloaded, &preload_pacer);
             PRELOAD_CHECK
         };
-        let preloading = Repeating::start("kv-preload", || preload)?;
+        let preloading = Repeating::start("kv-preload", preload)?;
         let mut poller = Poller::new(store.clone(), pacer.clone(), compactors.requests.clone());
-        let polling = Repeating::start("kv-maintenance", || {
-            let mut views = ViewCollector::default();
-            move || poller.poll(&mut views)
-        })?;
+        let polling = Repeating::start("kv-maintenance", move || poller.poll())?;
         Ok(Maintenance {
             pacer,
             _threads: [polling, reclaiming, preloading],
@@ -115,7 +110,7 @@ impl Poller {
     }
 
     /// Returns the delay until the next call.
-    fn poll(&mut self, views: &mut ViewCollector) -> Duration {
+    fn poll(&mut self) -> Duration {
         let store = &*self.store;
         let has_writes = std::mem::replace(&mut self.batches, store.meter.read().batches) != self.batches;
         if !has_writes && self.skips_left > 0 {
@@ -123,16 +118,15 @@ impl Poller {
             return IDLE_INTERVAL;
         }
         store.refresh();
-        // The engine reports a failure to the next write.
-        drop(self.flush_timer.poll(store, Instant::now()));
+        self.flush_timer.poll(store, Instant::now());
         let (view, mut is_busy) = (store.view.load_full(), has_writes);
         for (files, writeback) in &mut self.tables {
             writeback.poll();
             if files.poll(store, view.tree(files.space), &mut self.disposal) {
-                store.ledger.on_tables_changed(store.keyspace(files.space));
+                store.ledger.on_tables_changed(store.keyspace(files.space), &view.tree(files.space).tables);
                 self.compactions.add(files.space);
             }
-            is_busy |= files.is_busy() || view.tree(files.space).sealed > 0;
+            is_busy |= files.is_busy() || view.tree(files.space).sealed() > 0;
         }
         store.budget.note(self.tables.iter().map(|(files, _)| files.needs(view.tree(files.space))).sum());
         self.load.measure(store, &view);
@@ -143,7 +137,7 @@ impl Poller {
         for journal in self.journals.begun().into_iter().flatten() {
             self.disposal.hold_journal(journal);
         }
-        views.poll(store, share);
+        let has_retired_views = leftovers::free_retired_views(store);
         let (backlog, budget) = (self.disposal.backlog_bytes(), &store.budget);
         let is_short =
             backlog > 0 && budget.bytes_free().saturating_sub(budget.bytes_wanted()) < SPARE_FACTOR * backlog;
@@ -151,7 +145,7 @@ impl Poller {
         self.disposal.poll((self.load.disposal_bytes_per_s(backlog) * elapsed.as_secs_f64()) as u64, is_short);
         let is_writing =
             self.disposal.backlog_bytes() > 0 || self.tables.iter().any(|(_, writeback)| writeback.are_written());
-        let is_idle = !is_busy && !is_writing && !views.is_busy(store);
+        let is_idle = !is_busy && !is_writing && !has_retired_views;
         self.skips_left = if is_idle { IDLE_SKIPS } else { 0 };
         if is_short || is_writing && share >= SLOW_SHARE { TICK } else { REST }
     }
@@ -161,11 +155,11 @@ impl Poller {
 struct Repeating(Option<(Sender<Infallible>, JoinHandle<()>)>);
 
 impl Repeating {
-    /// The thread calls `create` for its task, which returns the delay until its next run.
-    fn start<W: FnMut() -> Duration>(name: &str, create: impl FnOnce() -> W + Send + 'static) -> io::Result<Repeating> {
+    /// `work` returns the delay until its next run.
+    fn start(name: &str, mut work: impl FnMut() -> Duration + Send + 'static) -> io::Result<Repeating> {
         let (running, ended) = mpsc::channel();
         let thread = thread::Builder::new().name(name.into()).spawn(move || {
-            let (mut work, mut pause) = (create(), TICK);
+            let mut pause = TICK;
             while ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 pause = work();
             }

@@ -1,33 +1,32 @@
 //! Runs a major compaction that can be aborted.
 //!
-//! Only a compaction filter can abort a compaction, and fjall then leaves the output behind. The filter is created on
-//! the compacting thread, which is how it learns that its compaction is this one.
+//! Only a compaction filter can abort a compaction, and `lsm-tree` then leaves the output behind. The filter is created
+//! on the compacting thread, which is how it learns that its compaction is this one.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fs;
 
-use ::fjall::{AbstractTree, Keyspace, LsmError, SeqNo};
+use lsm_tree::{AbstractTree, AnyTree, Error as LsmError, SeqNo};
 
 use super::numbered::number;
-use super::tables_folder;
 
 thread_local! {
-    static COMPACTING: RefCell<Option<Keyspace>> = const { RefCell::new(None) };
+    static COMPACTING: RefCell<Option<AnyTree>> = const { RefCell::new(None) };
 }
 
 /// Rewrites all tables of a space without the versions that were replaced before `watermark`. Other compactions of the
 /// space wait meanwhile.
-pub(super) fn compact(space: &Keyspace, table_bytes: u64, watermark: SeqNo) -> Result<(), LsmError> {
-    COMPACTING.set(Some(space.clone()));
-    let result = space.tree.major_compact(table_bytes, watermark);
+pub(super) fn compact(tree: &AnyTree, table_bytes: u64, watermark: SeqNo) -> Result<(), LsmError> {
+    COMPACTING.set(Some(tree.clone()));
+    let result = tree.major_compact(table_bytes, watermark);
     COMPACTING.set(None);
     result
 }
 
 /// A running major compaction.
 pub(super) struct MajorCompaction {
-    space: Keyspace,
+    tree: AnyTree,
     first_table: u64,
     young_runs: usize,
 }
@@ -35,13 +34,13 @@ pub(super) struct MajorCompaction {
 impl MajorCompaction {
     /// The compaction that this thread is starting, if it is a major one.
     pub fn of_this_thread() -> Option<MajorCompaction> {
-        let space = COMPACTING.with_borrow(Clone::clone)?;
-        Some(MajorCompaction { first_table: space.tree.next_table_id(), young_runs: usize::MAX, space })
+        let tree = COMPACTING.with_borrow(Clone::clone)?;
+        Some(MajorCompaction { first_table: tree.next_table_id(), young_runs: usize::MAX, tree })
     }
 
-    /// Whether a memtable was flushed since the first call, so that fjall's workers are waiting to compact.
+    /// Whether a memtable was flushed since the first call, so that other compactions are waiting.
     pub fn blocks_others(&mut self) -> bool {
-        let young_runs = self.space.tree.l0_run_count();
+        let young_runs = self.tree.l0_run_count();
         self.young_runs = self.young_runs.min(young_runs);
         young_runs > self.young_runs
     }
@@ -49,9 +48,12 @@ impl MajorCompaction {
     /// Call this before an aborted compaction returns. Until then only flushes can have added tables, and none is
     /// running while the flush lock is held, so every new table that is not in use is output.
     pub fn delete_output(&self) {
-        let _no_flush = self.space.tree.get_flush_lock();
-        let used: BTreeSet<u64> = self.space.tree.current_version().iter_tables().map(|table| table.id()).collect();
-        let files = fs::read_dir(tables_folder(&self.space)).into_iter().flatten().flatten();
+        let _no_flush = self.tree.get_flush_lock();
+        let used: BTreeSet<u64> = self.tree.current_version().iter_tables().map(|table| table.id()).collect();
+        let files = fs::read_dir(self.tree.tree_config().path.join(lsm_tree::file::TABLES_FOLDER))
+            .into_iter()
+            .flatten()
+            .flatten();
         for table in files.map(|entry| entry.path()) {
             if number(&table).is_some_and(|id| id >= self.first_table && !used.contains(&id))
                 && let Err(error) = fs::remove_file(&table)

@@ -1,14 +1,13 @@
-//! Verifies the table manifests before fjall reads them.
+//! Verifies the table manifests before the trees are opened.
 //!
-//! Each tree has a manifest of its tables, and a `current` file with that manifest's number and checksum. Fjall ignores
-//! the checksum (lsm-tree 3.1, `version/recovery.rs`), so a flipped bit can hide tables or cause a panic. It also
-//! deletes a tree that has no `current` file, as an interrupted creation. Both cases are errors here.
+//! Each tree has a manifest of its tables, and a `current` file with that manifest's number and checksum. `lsm-tree`
+//! ignores the checksum (3.1, `version/recovery.rs`), so a flipped bit can hide tables or cause a panic. It also takes
+//! a tree without a `current` file for a new one. Both cases are errors here.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ::fjall::{AbstractTree, SeqNo};
-use lsm_tree::SequenceNumberCounter;
+use lsm_tree::{AbstractTree, SeqNo, SequenceNumberCounter};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::numbered::number;
@@ -45,7 +44,7 @@ pub(super) fn highest_flushed(database: &Path) -> Result<Option<SeqNo>, StorageE
 pub(super) fn highest_flushed_in(tree: &Path) -> Result<Option<SeqNo>, StorageError> {
     let counter = SequenceNumberCounter::default;
     let opened = lsm_tree::Config::new(tree, counter(), counter()).open();
-    Ok(opened.map_err(|error| reading_failed(tree, error.into()))?.get_highest_persisted_seqno())
+    Ok(opened.map_err(|error| reading_failed(tree, error))?.get_highest_persisted_seqno())
 }
 
 fn trees(database: &Path) -> Result<Vec<PathBuf>, StorageError> {

@@ -6,17 +6,14 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::tree_view::memory_bytes;
 use super::view::View;
 use crate::Space;
 
 /// A larger memtable saves little compaction, but lengthens a restart and adds to the memory of a snapshot.
 const TYPICAL_BYTES_MAX: u64 = 60 << 20;
-/// A memtable is also flushed once other keyspaces have flushed this much, because it keeps their journals from being
-/// deleted. That bounds what a restart replays.
+/// A memtable is also flushed once the journals have grown by this much since its first batch, because it keeps them
+/// from being deleted. That bounds what a restart reads. Up to twice as much, it first lets other flushes end.
 pub(super) const AGE_BYTES_MAX: u64 = 160 << 20;
-/// For the shortest entries.
-const MEMORY_PER_BYTE_MAX: u64 = 8;
 
 pub(super) struct MemtableLimits {
     /// For all memtables together.
@@ -26,48 +23,29 @@ pub(super) struct MemtableLimits {
     /// The size for the next flush. A partition's replicas receive the same writes, so with equal sizes they would
     /// flush and compact at the same time, and no quorum could avoid the slow ones.
     next_bytes: AtomicU64,
-    /// For each keyspace, how much the others have flushed since its memtable was first written.
-    age_bytes: [AtomicU64; Space::ALL.len()],
 }
 
 impl MemtableLimits {
     pub fn new(total_bytes: u64) -> MemtableLimits {
         let typical_bytes = (total_bytes * 2 / 5).min(TYPICAL_BYTES_MAX);
-        let (next_bytes, age_bytes) = (draw(typical_bytes).into(), Default::default());
-        MemtableLimits { total_bytes, typical_bytes, next_bytes, age_bytes }
+        MemtableLimits { total_bytes, typical_bytes, next_bytes: draw(typical_bytes).into() }
     }
 
     /// The keyspace whose memtable the caller must flush now.
-    pub fn due_for_flush(&self, view: &View) -> Option<Space> {
-        let sizes = Space::ALL.map(|space| (space, memory_bytes(&view.tree(space).memtables[0])));
+    pub fn due_for_flush(&self, view: &View, journal_position: u64) -> Option<Space> {
+        let sizes = Space::ALL.map(|space| (space, view.tree(space).memtables[0].memory_bytes()));
         let (largest, bytes) = sizes.into_iter().max_by_key(|(_, bytes)| *bytes)?;
         let total: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
         if bytes >= self.next_bytes.load(Relaxed) || total >= self.total_bytes / 2 {
             self.next_bytes.store(draw(self.typical_bytes), Relaxed);
             return Some(largest);
         }
-        let old = Space::ALL.into_iter().find(|space| self.age_bytes[*space as usize].load(Relaxed) >= AGE_BYTES_MAX);
-        old.filter(|_| !view.is_flushing())
-    }
-
-    /// Whether a small batch of this size may make a flush [due](MemtableLimits::due_for_flush).
-    pub fn may_fill(&self, view: &View, batch_bytes: u64) -> bool {
-        let sizes = Space::ALL.map(|space| memory_bytes(&view.tree(space).memtables[0]));
-        let added = batch_bytes * MEMORY_PER_BYTE_MAX;
-        sizes.iter().any(|bytes| bytes + added >= self.next_bytes.load(Relaxed))
-            || sizes.iter().sum::<u64>() + added >= self.total_bytes / 2
-            || self.age_bytes.iter().any(|age| age.load(Relaxed) >= AGE_BYTES_MAX)
-    }
-
-    /// Call it with the view from before the memtable of `flushed` was sealed.
-    pub fn on_flush(&self, view: &View, flushed: Space) {
-        let size = |space: Space| view.tree(space).memtables[0].size();
-        for (space, age) in Space::ALL.into_iter().zip(&self.age_bytes) {
-            age.store(
-                if space == flushed || size(space) == 0 { 0 } else { age.load(Relaxed) + size(flushed) },
-                Relaxed,
-            );
-        }
+        let age_bytes_max = if view.is_flushing() { 2 * AGE_BYTES_MAX } else { AGE_BYTES_MAX };
+        Space::ALL.into_iter().find(|space| {
+            let tree = view.tree(*space);
+            let first = tree.memtables[0].journal_position();
+            tree.sealed() == 0 && first.is_some_and(|first| journal_position - first >= age_bytes_max)
+        })
     }
 }
 

@@ -13,18 +13,16 @@
 //! 5. A compaction of `meta` frees the old copies.
 
 use std::fs::File;
-use std::thread;
-use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::compactors::TABLE_BYTES;
 use super::store::Store;
-use super::{FjallEngine, major, reading_failed};
+use super::{FjallEngine, flushers, major, reading_failed};
 use crate::directory::DataDir;
 use crate::identity::FORMAT_NEW;
 use crate::space::ADDED_PREFIXES;
-use crate::{Engine, ScanPage, Space, StorageError};
+use crate::{Batch, Engine, ScanPage, Space, StorageError};
 
 /// An empty file. It shows that no key was left in `meta`, which a damaged block can hide later.
 pub(super) const FINISHED_MARKER: &str = "separated";
@@ -34,7 +32,6 @@ const STEP_ENTRIES: usize = 256;
 /// Besides the copies, journals, flushes and compactions need this many times their size, up to a limit.
 const WORKING_SPACE_FACTOR: u64 = 3;
 const WORKING_SPACE_BYTES_MAX: u64 = 1 << 30;
-const FLUSH_POLL: Duration = Duration::from_millis(10);
 
 /// Must succeed before the engine is used. It needs no disk space if the directory is current.
 pub(crate) fn run(engine: &FjallEngine, directory: &mut DataDir) -> Result<(), StorageError> {
@@ -85,7 +82,7 @@ fn unmoved_bytes(store: &Store) -> Result<u64, StorageError> {
     // The tables are compressed, but may also have keys that have moved already.
     let view = store.view.load();
     let meta = view.tree(Space::Meta);
-    Ok(if meta.sealed == 0 { bytes.min(meta.tables.bytes() + meta.memory_bytes()) } else { bytes })
+    Ok(if meta.sealed() == 0 { bytes.min(meta.tables.bytes() + meta.memory_bytes()) } else { bytes })
 }
 
 fn move_keys(store: &Store, mut bytes_left: u64) -> Result<(), StorageError> {
@@ -103,7 +100,7 @@ fn move_keys(store: &Store, mut bytes_left: u64) -> Result<(), StorageError> {
             changes.push((Space::of(&key), key.clone(), Some(Bytes::copy_from_slice(&value))));
             changes.push((Space::Meta, key, None));
         }
-        store.writer().commit(changes.into_iter())?;
+        store.writer().commit(Batch { changes })?;
         store.meter.on_moved(bytes);
         bytes_left = bytes_left.saturating_sub(bytes);
         Ok(())
@@ -113,12 +110,9 @@ fn move_keys(store: &Store, mut bytes_left: u64) -> Result<(), StorageError> {
 /// Otherwise each start would scan the old copies and their tombstones.
 fn free_old_copies(store: &Store) -> Result<(), StorageError> {
     let meta = store.keyspace(Space::Meta);
-    store.writer().flush(Space::Meta)?;
-    while meta.sealed_memtable_count() > 0 {
-        store.check()?;
-        thread::sleep(FLUSH_POLL);
-    }
-    if let Err(error) = major::compact(meta, TABLE_BYTES, store.database.visible_seqno()) {
+    store.writer().flush(Space::Meta);
+    flushers::flush_sealed(store, None, Space::Meta)?;
+    if let Err(error) = major::compact(&meta.tree, TABLE_BYTES, store.visible_seqno()) {
         log::warn!("the space of the rewritten data will be freed later; no data is affected: {error}");
     }
     store.refresh();
@@ -145,7 +139,7 @@ fn for_each_page(
 
 fn read_page(store: &Store, prefix: &[u8], after: Option<&[u8]>) -> Result<ScanPage, StorageError> {
     let page = store.view.load().newest().page(Space::Meta, prefix, after, STEP_ENTRIES);
-    page.map_err(|error| reading_failed(&store.path, error.into()))
+    page.map_err(|error| reading_failed(&store.path, error))
 }
 
 fn size_of_entries(entries: &[(Bytes, Bytes)]) -> u64 {

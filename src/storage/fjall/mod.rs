@@ -1,47 +1,26 @@
-//! The durable engine, built on fjall: a log-structured merge tree with one journal for all spaces.
+//! The durable engine: one log-structured merge tree for each space, and one journal for all, in the format of fjall.
+//!
+//! The crate `lsm-tree` provides the tables, their manifests and their compaction. Fjall itself only creates a
+//! database.
 //!
 //! A batch is one checksummed journal entry. [`Engine::apply`] writes it to the operating system, so it survives a
-//! process crash, and [`Engine::sync`] fsyncs the journal. Applying never fsyncs. Fjall also fsyncs the journal by
-//! itself, without blocking writes: on open, when it starts flushing a memtable, when it rotates a 64 MB journal, and
-//! on close. So with `sync = "never"`, a power loss takes at most the writes since the last of those.
+//! process crash, and [`Engine::sync`] fsyncs the journal. Applying never fsyncs. The journal is also fsynced on open,
+//! before a memtable is flushed, and on close. So with `sync = "never"`, a power loss takes at most the writes since
+//! the last of those.
 //!
-//! This module and its submodules work around these properties of fjall:
+//! | Job | Modules |
+//! |---|---|
+//! | Commit a batch | `store`, `batches`, `journal_writer`, `memtable`, `throttle` |
+//! | Read | `view`, `tree_view`, `table_reader`, `table_scan`, `preload` |
+//! | Flush | `memtables`, `flushers`, `flush_timer`, `watermark` |
+//! | Compact without delaying requests | `compactors`, `pacing`, `table_size`, `writeback`, `leftovers`, `disposal` |
+//! | Keep disk space free | `space_budget`, `reserve`, `garbage`, `reclaim` |
+//! | Open | `opening`, `keyspaces`, `replay`, and `migration` for the store of an older release |
+//! | Detect lost, older and damaged files | `journal`, `sequence`, `ledger`, `versions`, `manifest`, `integrity` |
+//! | Save what is left | `salvage`, `rescue` |
 //!
-//! - A journal is preallocated at 64 MiB, but sparsely, so a new store occupies a few kilobytes.
-//! - A failed write, also in the background, poisons the database. The usual cause is a full disk, so `space_budget.rs`
-//!   computes the space to keep free, and `reserve.rs` rejects writes below a minimum.
-//! - Deleted data keeps its space until new data displaces it. `garbage.rs` measures it and `reclaim.rs` frees it.
-//! - A failed batch may still reach the journal from fjall's buffer on close, so its outcome is unknown.
-//! - Reads wait for flushes and compactions, and may see part of a batch. They use a `view.rs` instead.
-//! - A read cannot be limited to what is in memory. One through `table_reader.rs` can.
-//! - A scan fills the block cache. One through `table_scan.rs` does not.
-//! - The partitions of filters and indexes are read one by one, on their first use. `preload.rs` reads them earlier.
-//! - Writes run at full speed until they stop, and that stall may never end. `throttle.rs` slows them earlier, and
-//!   `compactors.rs` keeps compacting.
-//! - A keyspace's limits are fixed at its creation. `layout.rs` turns them off, and `memtables.rs` has the real ones.
-//! - Recovery replays flushed values again once a compaction has dropped them. `watermark.rs` prevents that.
-//! - An idle keyspace can keep every journal from being deleted: `stragglers.rs`.
-//! - After a power loss a journal may be torn, and after a failed fsync it may show data that is not on the disk.
-//!   `journal.rs` repairs both before fjall reads it.
-//! - A lost or truncated journal goes unnoticed. `ledger.rs` detects that, and `salvage.rs` keeps the rest.
-//! - An older version of a keyspace goes unnoticed too: `versions.rs`.
-//! - An idle memtable is never flushed, so the journal has the only copy of old writes: `flush_timer.rs`.
-//! - An fsync that waits behind a failing background fsync reports success. `syncs.rs` uses its own file handle.
-//! - Journal checksums do not cover sequence numbers, and a corrupt one causes a panic: `sequence.rs`.
-//! - A journal is sparse, so its fsyncs also write metadata. `zeroing.rs` allocates its blocks earlier.
-//! - A flush occupies the disk, which delays journal fsyncs. `flushers.rs` paces it.
-//! - A table is fsynced only when complete, which delays journal fsyncs. `writeback.rs` starts its writeback earlier.
-//! - Obsolete data is freed only when the next memtable fills, while writes wait. `leftovers.rs` frees it instead.
-//! - Deleting a large file delays fsyncs. `disposal.rs` truncates it in steps first.
-//! - A compaction would occupy a core and the disk for seconds, and could fill the disk. `pacing.rs` paces it.
-//! - A compaction keeps the input of a whole table in memory if its values are large. `table_size.rs` limits that.
-//! - A compaction that meets a damaged block fails for ever. `integrity.rs` reports that, and keeps writes going.
-//! - Worker threads compete with request threads. `workers.rs` lowers their priority.
-//! - Corrupt manifests and missing files go undetected, or are taken for an interrupted creation and deleted:
-//!   `manifest.rs`.
-//!
-//! Each keyspace has its own memtables, and a journal is kept until all its data is flushed. `migration.rs` divides the
-//! data of an older store among the keyspaces when it starts.
+//! A failed write, also in the background, poisons the database. A failed batch may be in the journal all the same, so
+//! its outcome is unknown.
 
 mod batches;
 mod compactors;
@@ -54,7 +33,9 @@ mod garbage;
 mod ingestion;
 mod integrity;
 mod journal;
+mod journal_writer;
 mod key_filter;
+mod keyspaces;
 mod layout;
 mod ledger;
 mod leftovers;
@@ -62,6 +43,7 @@ mod load;
 mod maintenance;
 mod major;
 mod manifest;
+mod memtable;
 mod memtables;
 pub(crate) mod migration;
 mod new_ranges;
@@ -70,11 +52,13 @@ mod opening;
 mod origin;
 mod outline;
 mod pacing;
+mod pool;
 mod prefetch;
 mod preload;
 mod ranges;
 mod read_stats;
 mod reclaim;
+mod replay;
 pub mod rescue;
 mod reserve;
 pub(crate) mod salvage;
@@ -82,9 +66,7 @@ mod sequence;
 mod space_budget;
 mod stepwise;
 mod store;
-mod stragglers;
 mod strays;
-mod syncs;
 mod table_reader;
 mod table_scan;
 mod table_size;
@@ -95,23 +77,21 @@ mod view;
 mod watermark;
 mod workers;
 mod writeback;
-mod zeroing;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Instant;
 
-use ::fjall::{Error, Keyspace, LsmError};
 use bytes::Bytes;
 use kv_core::sync::lock;
+use lsm_tree::Error as LsmError;
 
+use self::keyspaces::Keyspace;
 use self::maintenance::Maintenance;
 use self::ranges::{EngineSnapshot, Viewed};
 use self::reserve::Reserve;
 use self::store::Store;
-use self::syncs::Syncs;
 use self::table_reader::ReadMode;
 pub use self::workers::keep_worker_priority;
 use super::{Batch, Engine, EngineUsage, Prefetched, Ranges, SortedEntries, Space, StorageError, disk};
@@ -139,10 +119,8 @@ pub struct FjallEngine {
     /// Dropped first, because it holds handles on the store.
     _maintenance: Maintenance,
     reserve: Reserve,
-    syncs: Mutex<Syncs>,
     discarded_bytes: u64,
     has_partial_batches: bool,
-    recovery_flush_deadline: OnceLock<Instant>,
     store: Arc<Store>,
 }
 
@@ -179,23 +157,21 @@ impl Engine for FjallEngine {
         self.reserve.admit(&store.path, bytes)?;
         store.throttle.admit(store, bytes)?;
         store.meter.on_apply(&mut batch);
-        store.writer().apply(batch)
+        store.writer().commit(batch)
     }
 
     fn try_apply(&self, batch: &Batch) -> Option<Result<(), StorageError>> {
         let store = &*self.store;
         let view = store.view.load();
         let bytes = batch.bytes() as u64;
-        // At the start of a flush, fjall fsyncs the journal while it holds the lock that a batch needs.
-        let may_flush = view.is_flushing() || store.memtables.may_fill(&view, bytes);
-        if may_flush || throttle::pressure(&view, &store.memtables) > 0.0 || store.is_poisoned() {
+        if throttle::pressure(&view, &store.memtables) > 0.0 || store.is_poisoned() {
             return None;
         }
-        let writer = store.try_writer()?;
+        let mut writer = store.try_writer()?;
         let mut batch = batch.clone();
         Some(batch.check().and_then(|()| self.reserve.admit(&store.path, bytes)).and_then(|()| {
             store.meter.on_apply(&mut batch);
-            writer.apply(batch)
+            writer.commit(batch)
         }))
     }
 
@@ -203,7 +179,7 @@ impl Engine for FjallEngine {
         batch.check()?;
         reserve::admit_essential(&self.store.path, batch.bytes() as u64)?;
         self.store.meter.on_apply(&mut batch);
-        self.store.writer().apply(batch)
+        self.store.writer().commit(batch)
     }
 
     fn ingest(&self, space: Space, prefix: &[u8], entries: SortedEntries) -> Result<(), StorageError> {
@@ -212,9 +188,7 @@ impl Engine for FjallEngine {
     }
 
     fn sync(&self) -> Result<(), StorageError> {
-        self.check()?;
-        let fsync = || lock(&self.syncs).sync(|| self.store.writer());
-        self.store.ledger.sync(fsync).map_err(|error| self.store.write_failed(Error::Io(error)))
+        self.store.sync()
     }
 
     fn snapshot(&self) -> Result<Box<dyn Ranges>, StorageError> {
@@ -274,7 +248,7 @@ impl Engine for FjallEngine {
         EngineUsage {
             memtable_bytes: view.memtable_bytes(),
             snapshot_bytes: leftovers::pinned_bytes(store),
-            block_cache_bytes: store.database.cache_size(),
+            block_cache_bytes: store.spaces.cache.size(),
             index_bytes: tables.map(|table| table.pinned_bytes()).sum(),
             reads: store.read_stats.reads.load(Relaxed),
             slow_reads: store.read_stats.slow_reads.load(Relaxed),
@@ -299,8 +273,8 @@ fn tables_folder(space: &Keyspace) -> PathBuf {
     space.path().join("tables")
 }
 
-fn reading_failed(path: &Path, error: Error) -> StorageError {
-    let (Error::Io(error) | Error::Storage(LsmError::Io(error))) = error else {
+fn reading_failed(path: &Path, error: LsmError) -> StorageError {
+    let LsmError::Io(error) = error else {
         return StorageError::corrupt(path, error.to_string());
     };
     if is_malformed_file(&error) {

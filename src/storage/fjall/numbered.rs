@@ -1,4 +1,4 @@
-//! Detects the tables and journals that fjall creates, which it numbers in ascending order.
+//! Detects new tables and journals, which are numbered in ascending order.
 
 use std::ffi::OsStr;
 use std::fs;

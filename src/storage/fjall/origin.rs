@@ -9,8 +9,8 @@ use std::ops::Range;
 use std::path::Path;
 use std::{fs, io};
 
-use ::fjall::SeqNo;
 use bytes::{Buf, BufMut};
+use lsm_tree::SeqNo;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::disk;

@@ -11,7 +11,7 @@ use lsm_tree::{InternalValue, Result, ValueType};
 
 use super::table_reader::LARGE_BLOCK_BYTES;
 
-/// Fjall uses this type only for blob files, and KV has none.
+/// `lsm-tree` uses this type only for blob files, and KV has none.
 const PLACEHOLDER: ValueType = ValueType::Indirection;
 const RESTART_INTERVAL: u8 = 16;
 

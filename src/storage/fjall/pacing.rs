@@ -1,6 +1,6 @@
 //! Rate-limits compactions, as RocksDB and Cassandra do.
 //!
-//! Fjall compacts at full speed, which takes a core and much of the disk's bandwidth for seconds and makes journal
+//! `lsm-tree` compacts at full speed, which takes a core and much of the disk's bandwidth for seconds and makes journal
 //! fsyncs several times slower. This module installs a compaction filter that keeps every record but sleeps after each
 //! millisecond, for as long as the [load](super::load) allows.
 //!
@@ -15,8 +15,8 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ::fjall::LsmError;
-use ::fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
+use lsm_tree::Error as LsmError;
+use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
 
 use super::load::SHARE_BUSY_MAX;
 use super::major::MajorCompaction;
@@ -37,7 +37,7 @@ thread_local! {
     static IS_ABORTABLE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs a compaction that a shutdown may abort. On one of fjall's workers, that would poison the database.
+/// Runs a compaction that a shutdown may abort.
 pub(super) fn abortable<T>(compact: impl FnOnce() -> T) -> T {
     IS_ABORTABLE.set(true);
     let result = compact();
@@ -144,7 +144,7 @@ impl PacingFilter {
 }
 
 impl CompactionFilter for PacingFilter {
-    fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
+    fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> Result<Verdict, LsmError> {
         if self.resumed.is_none_or(|resumed| resumed.elapsed() >= STEP) {
             self.pause().map_err(LsmError::Io)?;
         }
@@ -158,7 +158,7 @@ impl CompactionFilter for PacingFilter {
 
 impl Drop for PacingFilter {
     fn drop(&mut self) {
-        // Before the first record, fjall may still hold locks that a flush needs.
+        // Before the first record, `lsm-tree` may still hold locks that a flush needs.
         if let Some(major) = self.major.as_ref().filter(|_| self.resumed.is_some()) {
             major.delete_output();
         }
@@ -222,8 +222,8 @@ mod tests {
         let pacer = CompactionPacer::new(Arc::new(SpaceBudget::of(|| u64::MAX, 0)));
         let (_database, space) = written(dir.path(), pacer.clone());
         pacer.young_runs.store(YOUNG_RUNS_ABORT, Ordering::Relaxed);
-        assert!(super::super::major::compact(&space, u64::MAX, 0).is_err());
-        let files = std::fs::read_dir(super::super::tables_folder(&space)).unwrap().count();
+        assert!(super::super::major::compact(&space.tree, u64::MAX, 0).is_err());
+        let files = std::fs::read_dir(space.path().join("tables")).unwrap().count();
         assert_eq!((files, space.len().unwrap()), (space.table_count(), 20_000));
     }
 

@@ -17,7 +17,7 @@ const STEP_BLOCKS: usize = 64;
 pub(super) fn preload_new_tables(store: &Store, pacer: &CompactionPacer) {
     let mut blocks = 0;
     while !pacer.is_closing() {
-        let Some(table) = take_next(&store.view.load(), store.database.cache_capacity()) else { return };
+        let Some(table) = take_next(&store.view.load(), store.spaces.cache.capacity()) else { return };
         let result = table.preload(|| {
             blocks += 1;
             if blocks % STEP_BLOCKS == 0 {
@@ -56,8 +56,7 @@ mod tests {
         (0..10_000u32).for_each(|key| batch.put(Space::Objects, key.to_be_bytes().to_vec(), vec![1; 200]));
         engine.apply(batch).unwrap();
         flush(&engine, Space::Objects);
-        engine.store.keyspace(Space::Objects).major_compact().unwrap();
-        engine.store.refresh();
+        super::super::tests::compact(&engine, Space::Objects);
         let bytes = engine.store.view.load().tree(Space::Objects).tables.iter().next().unwrap().partition_bytes();
         assert!(bytes > 15_000, "{bytes}");
         (engine, bytes)

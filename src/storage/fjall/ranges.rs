@@ -2,19 +2,16 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
 
-use ::fjall::{LsmError, SeqNo};
 use bytes::Bytes;
+use lsm_tree::{Error as LsmError, SeqNo};
 
-use super::store::{Keyspaces, Store};
+use super::keyspaces::Keyspaces;
+use super::store::Store;
 use super::table_reader::ReadMode;
 use super::view::{Reader, View};
 use super::{FjallEngine, reading_failed};
 use crate::{Ranges, ScanPage, Space, StorageError};
-
-const RECOVERY_FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reads from a [`View`].
 pub(super) trait Viewed: Send + Sync {
@@ -24,19 +21,7 @@ pub(super) trait Viewed: Send + Sync {
 impl Viewed for FjallEngine {
     fn read<T>(&self, read: impl FnOnce(Reader) -> Result<T, LsmError>) -> Result<T, StorageError> {
         let result = self.store.read_stats.watch(|| read(self.store.view.load().newest()));
-        result.map_err(|error| reading_failed(&self.store.path, error.into()))
-    }
-}
-
-impl FjallEngine {
-    /// All callers share one time limit, so that a flush that cannot finish does not block each of them.
-    fn await_recovery_flush(&self) {
-        let deadline = *self.recovery_flush_deadline.get_or_init(|| Instant::now() + RECOVERY_FLUSH_TIMEOUT);
-        let is_flushing = |reader: Reader| Ok(reader.view.trees.iter().any(|tree| tree.has_unknown_memtable()));
-        while matches!(self.read(is_flushing), Ok(true)) && Instant::now() < deadline {
-            thread::sleep(Duration::from_millis(10));
-            self.store.refresh();
-        }
+        result.map_err(|error| reading_failed(&self.store.path, error))
     }
 }
 
@@ -56,13 +41,12 @@ impl EngineSnapshot {
 
 impl Viewed for EngineSnapshot {
     fn read<T>(&self, read: impl FnOnce(Reader) -> Result<T, LsmError>) -> Result<T, StorageError> {
-        read(Reader { seqno: self.seqno, ..self.view.newest() })
-            .map_err(|error| reading_failed(&self.path, error.into()))
+        read(Reader { seqno: self.seqno, ..self.view.newest() }).map_err(|error| reading_failed(&self.path, error))
     }
 }
 
 macro_rules! ranges {
-    ($($type:ty $(: $before_readable:ident)?),*) => {$(
+    ($($type:ty),*) => {$(
         impl Ranges for $type {
             fn scan(
                 &self,
@@ -105,11 +89,10 @@ macro_rules! ranges {
                 after: Option<&[u8]>,
                 limit: usize,
             ) -> Result<ScanPage, StorageError> {
-                $(self.$before_readable();)?
                 self.read(|reader| Reader { skips_damage: true, ..reader }.page(space, prefix, after, limit))
             }
         }
     )*};
 }
 
-ranges!(FjallEngine: await_recovery_flush, EngineSnapshot);
+ranges!(FjallEngine, EngineSnapshot);

@@ -26,7 +26,7 @@ use super::stepwise::compact_in_steps;
 use super::store::Store;
 use super::tree_view::TreeView;
 use super::view::View;
-use super::{integrity, major, stragglers, table_size, watermark};
+use super::{integrity, major, table_size, watermark};
 use crate::Space;
 
 /// The minimum interval between two attempts. It doubles with each failure, unless the disk is nearly full.
@@ -38,7 +38,7 @@ const LEFT_MIN: u64 = 4;
 const GARBAGE_DIVISOR: u64 = 4;
 /// Smaller tables are not worth a compaction, however much of them is garbage.
 const TABLE_BYTES_MIN: u64 = 1 << 20;
-/// Garbage that is smaller than the writes of this many seconds is left to fjall.
+/// Garbage that is smaller than the writes of this many seconds is left to ordinary compactions.
 const WRITE_SECONDS: u64 = 60;
 /// The assumed speed of a compaction.
 const COMPACTION_BYTES_PER_S: u64 = 100 << 20;
@@ -86,7 +86,7 @@ fn has_many_tombstones(store: &Store) -> bool {
     [Space::Objects, Space::Records].into_iter().any(|space| {
         let tree = view.tree(space);
         let mut tombstones = store.meter.unflushed_removals(space);
-        let mut entries = tree.memtables[0].len() as u64;
+        let mut entries = tree.memtables[0].key_count() as u64;
         for table in tree.tables.iter() {
             tombstones += table.tombstone_count();
             entries += table.metadata.item_count;
@@ -117,7 +117,6 @@ pub(super) struct SpaceReclaimer {
     compacted_batches: u64,
     last: Option<Instant>,
     failures: u32,
-    journals_released: Option<Instant>,
 }
 
 impl SpaceReclaimer {
@@ -133,7 +132,6 @@ impl SpaceReclaimer {
             compacted_batches: 0,
             last: None,
             failures: 0,
-            journals_released: None,
         }
     }
 
@@ -141,16 +139,11 @@ impl SpaceReclaimer {
     pub fn poll(&mut self) {
         let store = self.store.clone();
         store.refresh();
-        let (reading, journals) = (store.meter.read(), store.database.journal_count());
+        let (reading, journals) = (store.meter.read(), store.journal.journal_count());
         let written_per_s = (reading.written - self.written[0]) / self.written.len() as u64;
         self.written = [self.written[1], self.written[2], reading.written];
         let replaced_per_s = (reading.replaced - self.replaced[0]) / self.replaced.len() as u64;
         self.replaced = [self.replaced[1], self.replaced[2], reading.replaced];
-        if journals > stragglers::JOURNALS_MAX && self.journals_released.is_none_or(|at| at.elapsed() >= PAUSE) {
-            self.journals_released = Some(Instant::now());
-            // The engine reports the failure to the next write.
-            drop(stragglers::release_journals(&store));
-        }
         let was_pending = self.is_pending;
         if was_pending {
             self.compact(written_per_s);
@@ -179,9 +172,7 @@ impl SpaceReclaimer {
             || (is_short || has_slow_scans) && reading.batches != self.compacted_batches;
         if self.is_pending || journals > 1 && usage.is_significant(reading.replaced - self.flushed.replaced) {
             self.flushed = reading;
-            if let Err(error) = Space::ALL.into_iter().try_for_each(|space| store.writer().flush(space)) {
-                log::warn!("cannot flush the memtables to reclaim disk space: {error}");
-            }
+            Space::ALL.into_iter().for_each(|space| store.writer().flush(space));
         }
     }
 
@@ -189,7 +180,7 @@ impl SpaceReclaimer {
     fn measure(&mut self) {
         let (written, view) = (self.store.meter.read().written, self.store.view.load());
         if !view.is_flushing() {
-            let size = metered(&view).map(|tree| tree.tables.bytes() + tree.memtables[0].size()).sum();
+            let size = metered(&view).map(|tree| tree.tables.bytes() + tree.memtables[0].data_bytes()).sum();
             let (size_before, written_before) = std::mem::replace(&mut self.measured, (size, written));
             self.store.meter.on_freed((size_before + written - written_before).saturating_sub(size));
         }
@@ -197,7 +188,7 @@ impl SpaceReclaimer {
 
     fn compact(&mut self, written_per_s: u64) {
         let store = self.store.clone();
-        let is_compacting = store.database.active_compactions() + store.compactions.load(Relaxed) > 0;
+        let is_compacting = store.compactions.load(Relaxed) > 0;
         // While a snapshot is open, as during a backup, the old tables could not be deleted anyway.
         if store.view.load().is_flushing() || is_compacting || store.has_snapshots() {
             return;
@@ -245,7 +236,7 @@ impl SpaceReclaimer {
             return true;
         }
         (is_short || ends_in_time(bytes, written_per_s))
-            && major::compact(store.keyspace(space), table_bytes, store.database.visible_seqno())
+            && major::compact(&store.keyspace(space).tree, table_bytes, store.visible_seqno())
                 .inspect_err(|error| {
                     integrity::on_compaction_failed(store, space, error);
                     log::info!("a compaction to reclaim disk space was abandoned: {error}");
@@ -256,7 +247,7 @@ impl SpaceReclaimer {
 
 #[cfg(test)]
 mod tests {
-    use ::fjall::AbstractTree;
+    use lsm_tree::AbstractTree;
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
@@ -279,7 +270,7 @@ mod tests {
         flush(&engine, Space::Objects);
         let running_flush = store.keyspace(Space::Objects).tree.get_flush_lock();
         engine.apply(batch.clone()).unwrap();
-        store.writer().flush(Space::Objects).unwrap();
+        store.writer().flush(Space::Objects);
         engine.apply(batch).unwrap();
         engine.note_replaced(GIB);
         // The first polls take the sudden garbage for a deletion that is still running.
@@ -292,6 +283,27 @@ mod tests {
         until("the attempt begins", || {
             reclaimer.poll();
             reclaimer.is_pending
+        });
+    }
+
+    #[test]
+    fn removed_keys_are_purged_although_they_take_little_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        let write = |value: Option<&'static str>| {
+            let keys = (0..2 * TOMBSTONES_MIN as u32).map(|key| key.to_be_bytes().to_vec().into());
+            let changes = keys.map(|key| (Space::Records, key, value.map(Into::into))).collect();
+            engine.apply(Batch { changes }).unwrap();
+        };
+        write(Some("1"));
+        flush(&engine, Space::Records);
+        write(None);
+        let store = &engine.store;
+        let mut reclaimer = SpaceReclaimer::new(store.clone(), CompactionPacer::new(store.budget.clone()));
+        until("the keyspace is empty", || {
+            reclaimer.poll();
+            let view = store.view.load();
+            !view.is_flushing() && view.tree(Space::Records).tables.iter().next().is_none()
         });
     }
 

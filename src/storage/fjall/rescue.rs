@@ -20,8 +20,8 @@ use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::Arc;
 
-use ::fjall::SeqNo;
 use bytes::Bytes;
+use lsm_tree::SeqNo;
 
 use self::journals::JournalIndex;
 use self::tables::Tables;

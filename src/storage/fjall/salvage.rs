@@ -9,7 +9,7 @@
 use std::ops::Range;
 use std::path::Path;
 
-use ::fjall::SeqNo;
+use lsm_tree::SeqNo;
 
 use super::journal::{Journal, Journals};
 use super::ledger::{self, JournalCheck};
@@ -63,7 +63,7 @@ pub(crate) fn salvage(database: &Path) -> Result<(), StorageError> {
         rewrite(database, journal, if is_inconsistent { &readable } else { prefix })?;
     }
     if journals.is_empty() {
-        // Without a journal, fjall would reuse the sequence numbers of its tables.
+        // A database without a journal counts as damaged.
         cut::write(database, "0.jnl", &[])?;
     }
     ledger::reset(database)?;

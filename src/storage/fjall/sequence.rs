@@ -1,13 +1,12 @@
 //! Validates the sequence numbers in the journals.
 //!
-//! Fjall orders batches by a sequence number in the batch header, which no checksum covers (fjall 3.1,
-//! `journal/writer.rs`). If one is too high, the counter overflows and every start panics. If one is too low, recovery
-//! skips the batch as already flushed.
+//! Batches are ordered by a sequence number in their header, which no checksum covers. If one is too high, the counter
+//! overflows and every start panics. If one is too low, recovery skips the batch as already flushed.
 //!
 //! Numbers ascend within and across journals, so one that does not is corrupt, and so is one that is implausibly high.
 //! This misses a number that stays between its neighbors, which is harmless, and a lowered first number.
 
-/// Reaching this takes two thousand years at a million batches per second. Fjall panics at 2^63.
+/// Reaching this takes two thousand years at a million batches per second. The counter panics at 2^63.
 pub(super) const SEQUENCE_NUMBER_MAX: u64 = 1 << 56;
 
 #[derive(Default)]
@@ -36,7 +35,7 @@ mod tests {
 
     const SEQUENCE_NUMBER_AT: usize = 5;
 
-    /// Without this check fjall opens, then panics at the first batch or in the background.
+    /// Without this check the engine opens, then panics at the first batch or in the background.
     #[test]
     fn a_sequence_number_out_of_order_or_out_of_reach_is_refused() {
         let dir = tempfile::tempdir().unwrap();

@@ -1,6 +1,6 @@
 //! Decides who may use the remaining disk space.
 //!
-//! Fjall's flushes and compactions need space too, and if one of them finds the disk full, the engine is poisoned. So
+//! Flushes and compactions need space too, and if one of them finds the disk full, the engine is poisoned. So
 //! work stops in stages as the disk fills:
 //!
 //! 1. Values are rejected below the configured reserve, or below what the next compaction needs if that is more. Space

@@ -4,37 +4,42 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use ::fjall::{Database, Error, Keyspace, PersistMode};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kv_core::sync::lock;
+use lsm_tree::SeqNo;
 
-use super::flushers::IdleFlushers;
+use super::batches::{self, Buffers};
 use super::garbage::GarbageMeter;
 use super::integrity::Integrity;
+use super::journal_writer::JournalWriter;
+use super::keyspaces::{Keyspace, Keyspaces};
 use super::ledger::Ledger;
+use super::memtable::BatchId;
 use super::memtables::MemtableLimits;
 use super::origin::{Fingerprint, KnownBatch};
+use super::pool::Requests;
 use super::read_stats::ReadStats;
 use super::space_budget::SpaceBudget;
 use super::table_reader::ReadMode;
 use super::throttle::Throttle;
-use super::tree_view::TreeView;
+use super::tree_view::{Tables, TreeView};
 use super::view::View;
 use super::watermark::{self, Watermarks};
 use crate::{Batch, Space, StorageError, key_range};
 
-pub(super) type Keyspaces = [Keyspace; Space::ALL.len()];
+/// The buffers of a larger batch are freed.
+const BUFFER_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct Store {
     pub path: PathBuf,
     pub view: ArcSwap<View>,
     /// The replaced views. The last reference frees memtables and deletes tables, which no request should wait for.
     pub retired: Mutex<Vec<Arc<View>>>,
-    /// Each snapshot holds a clone, which also keeps the database locked while the snapshot has its files.
-    pub spaces: Arc<Keyspaces>,
+    pub journal: JournalWriter,
     pub memtables: MemtableLimits,
-    pub flushers: IdleFlushers,
+    /// The keyspaces that have a sealed memtable.
+    pub flushes: Requests,
     pub watermarks: Watermarks,
     pub throttle: Throttle,
     pub read_stats: ReadStats,
@@ -42,34 +47,35 @@ pub(super) struct Store {
     pub meter: GarbageMeter,
     pub ledger: Ledger,
     pub integrity: Integrity,
-    /// The compactions that the engine's own threads are running.
+    /// The running compactions, except for a major one.
     pub compactions: AtomicUsize,
-    writing: Mutex<()>,
+    /// With the buffers in which batches are encoded.
+    writing: Mutex<Buffers>,
     /// The first write failure, which all later writes repeat.
     poison: OnceLock<String>,
-    pub database: Database,
+    /// Each snapshot holds a clone, which also keeps the database locked while the snapshot has its files.
+    pub spaces: Arc<Keyspaces>,
 }
 
 impl Store {
     pub fn new(
         path: PathBuf,
-        database: Database,
         spaces: Keyspaces,
+        view: View,
+        journal: JournalWriter,
         ledger: Ledger,
         budget: Arc<SpaceBudget>,
-        memory: u64,
+        memtables: MemtableLimits,
     ) -> Store {
-        let trees = spaces.each_ref().map(|space| Arc::new(TreeView::capture(space, None)));
-        let view = View { trees, seqno: database.seqno().into() };
         // A lost estimate only delays a compaction.
         let garbage = view.newest().get(Space::Meta, super::garbage::KEY, ReadMode::Blocking).ok().flatten();
         Store {
             path,
             view: ArcSwap::from_pointee(view),
             retired: Mutex::default(),
-            spaces: Arc::new(spaces),
-            memtables: MemtableLimits::new(memory),
-            flushers: IdleFlushers::default(),
+            journal,
+            memtables,
+            flushes: Requests::new(),
             watermarks: Watermarks::default(),
             throttle: Throttle::default(),
             read_stats: ReadStats::new(),
@@ -80,12 +86,17 @@ impl Store {
             compactions: AtomicUsize::new(0),
             writing: Mutex::default(),
             poison: OnceLock::new(),
-            database,
+            spaces: Arc::new(spaces),
         }
     }
 
     pub fn keyspace(&self, space: Space) -> &Keyspace {
-        &self.spaces[space as usize]
+        &self.spaces.all[space as usize]
+    }
+
+    /// Readers never use the trees' history of versions, so whatever was replaced before this number can be dropped.
+    pub fn visible_seqno(&self) -> SeqNo {
+        self.spaces.visible_seqno.get()
     }
 
     pub fn has_snapshots(&self) -> bool {
@@ -93,29 +104,34 @@ impl Store {
     }
 
     pub fn writer(&self) -> Writer<'_> {
-        Writer { store: self, _writing: lock(&self.writing) }
+        Writer { store: self, buffers: lock(&self.writing) }
     }
 
     pub fn try_writer(&self) -> Option<Writer<'_>> {
-        Some(Writer { store: self, _writing: self.writing.try_lock().ok()? })
+        Some(Writer { store: self, buffers: self.writing.try_lock().ok()? })
     }
 
     /// Publishes the results of flushes and compactions.
     pub fn refresh(&self) {
-        let view = self.view.load_full();
-        let outdated = Space::ALL.map(|space| view.tree(space).is_outdated(self.keyspace(space)));
-        if outdated.contains(&true) {
-            self.writer().publish(outdated);
+        for space in Space::ALL {
+            // This waits for the fsyncs of a new manifest, so it must not hold up the writes.
+            let known = self.view.load().tree(space).tables.clone();
+            let tables = Tables::capture(self.keyspace(space), Some(&known));
+            if tables.version > known.version {
+                self.writer().publish(space, |tree| tree.with_tables(tables));
+            }
         }
+    }
+
+    /// Makes all committed batches durable.
+    pub fn sync(&self) -> Result<(), StorageError> {
+        self.check()?;
+        self.ledger.sync(|| self.journal.sync()).map_err(|error| self.write_failed(error))
     }
 
     /// See [`crate::Engine::check`].
     pub fn check(&self) -> Result<(), StorageError> {
-        if let Some(cause) = self.poison.get() {
-            return Err(StorageError::Poisoned { cause: cause.clone() });
-        }
-        // This writes nothing, since each batch is flushed when applied. It only detects whether fjall is poisoned.
-        self.database.persist(PersistMode::Buffer).map_err(|error| self.write_failed(error))
+        self.poison.get().map_or(Ok(()), |cause| Err(StorageError::Poisoned { cause: cause.clone() }))
     }
 
     pub fn is_poisoned(&self) -> bool {
@@ -123,103 +139,76 @@ impl Store {
     }
 
     /// Makes this and all later writes fail.
-    pub fn write_failed(&self, error: Error) -> StorageError {
-        let cause = match error {
-            Error::Poisoned => "in the background; see the log for the cause".into(),
-            Error::Io(error) => error.to_string(),
+    pub fn write_failed(&self, error: impl Into<lsm_tree::Error>) -> StorageError {
+        let cause = match error.into() {
+            lsm_tree::Error::Io(error) => error.to_string(),
             other => other.to_string(),
         };
         StorageError::Poisoned { cause: self.poison.get_or_init(|| cause).clone() }
     }
 }
 
-/// The exclusive right to commit a batch or to replace the view. A view that was captured during a batch could have
-/// tables from which a flush has dropped the versions that its readers need.
+/// The exclusive right to commit a batch or to replace the view.
 pub(super) struct Writer<'a> {
     store: &'a Store,
-    _writing: MutexGuard<'a, ()>,
+    buffers: MutexGuard<'a, Buffers>,
 }
 
 impl Writer<'_> {
-    pub fn apply(&self, batch: Batch) -> Result<(), StorageError> {
-        self.commit(batch.changes.into_iter())
-    }
-
     /// All changes share a sequence number; of two changes to one key, the later wins.
-    pub fn commit(&self, changes: impl Iterator<Item = (Space, Bytes, Option<Bytes>)>) -> Result<(), StorageError> {
+    pub fn commit(&mut self, mut batch: Batch) -> Result<(), StorageError> {
         let store = self.store;
-        let mut is_changed = [false; Space::ALL.len()];
-        let (mut batch, view) = (store.database.batch(), store.view.load());
-        let mut ends_with_removal = [false; Space::ALL.len()];
-        let mut fingerprint = None;
-        changes.for_each(|(space, key, value)| {
-            fingerprint.get_or_insert_with(|| Fingerprint::new(&key, value.as_ref().map_or(0, Bytes::len)));
-            ends_with_removal[space as usize] = value.is_none();
-            is_changed[space as usize] = true;
-            view.tree(space).note_write(&key, store.memtables.typical_bytes);
-            match value {
-                Some(value) => batch.insert(store.keyspace(space), key, value),
-                None => batch.remove(store.keyspace(space), key),
-            }
-        });
-        for space in Space::ALL {
-            if ends_with_removal[space as usize] && watermark::follows_removals(view.tree(space)) {
-                batch.insert(store.keyspace(space), Bytes::from_static(watermark::KEY), Bytes::new());
-            }
+        store.check()?;
+        let Some((_, key, value)) = batch.changes.first() else { return Ok(()) };
+        let fingerprint = Fingerprint::new(key, value.as_ref().map_or(0, Bytes::len));
+        let view = store.view.load();
+        let is_changed = watermark::complete(&mut batch, &view);
+
+        let seqno = store.spaces.seqno.next();
+        let id = BatchId { seqno, journal_position: store.journal.position() };
+        batches::encode(seqno, &batch, |space| store.keyspace(space).id.into(), &mut self.buffers);
+        store.journal.append(&self.buffers.encoded).map_err(|error| store.write_failed(error))?;
+        if self.buffers.capacity() > BUFFER_BYTES_MAX {
+            *self.buffers = Buffers::default();
         }
-        let start = store.database.seqno();
-        batch.commit().map_err(|error| store.write_failed(error))?;
-        let changed = Space::ALL.into_iter().filter(|space| is_changed[*space as usize]);
-        let changed = changed.map(|space| (store.keyspace(space), view.tree(space)));
-        let seqnos = start..store.database.seqno();
-        store.ledger.on_commit(changed, KnownBatch { seqnos, fingerprint: fingerprint.unwrap_or_default() });
-        let is_rotated =
-            |space: Space| is_changed[space as usize] && view.tree(space).lacks_memtable(store.keyspace(space));
-        let rotated = Space::ALL.map(is_rotated);
-        match rotated.contains(&true) {
-            true => self.publish(rotated),
-            false => view.seqno.store(store.database.seqno(), Ordering::Release),
+        for space in Space::ALL.into_iter().filter(|space| is_changed[*space as usize]) {
+            let changes = batch.changes.iter().filter(|(own, ..)| *own == space);
+            view.tree(space).memtables[0].insert(id, changes.map(|(_, key, value)| (&key[..], value.as_ref())));
         }
-        let full = store.memtables.due_for_flush(&store.view.load());
-        full.map_or(Ok(()), |space| self.flush(space))
+        store.ledger.on_commit(&store.spaces, &view, is_changed, KnownBatch { seqnos: seqno..seqno + 1, fingerprint });
+        store.spaces.visible_seqno.fetch_max(seqno + 1);
+        view.seqno.store(seqno + 1, Ordering::Release);
+
+        if let Some(space) = store.memtables.due_for_flush(&view, store.journal.position()) {
+            self.flush(space);
+        }
+        Ok(())
     }
 
     /// Starts flushing the keyspace's memtable, unless it is empty.
-    pub fn flush(&self, space: Space) -> Result<(), StorageError> {
+    pub fn flush(&self, space: Space) {
         let store = self.store;
-        let keyspace = store.keyspace(space);
-        let rotate = || keyspace.rotate_memtable().map_err(|error| store.write_failed(error));
-        store.flushers.seal(keyspace, space, rotate)?;
-        store.watermarks.on_flush(space, store.view.load().tree(space).memtables[0].get_highest_seqno());
-        store.meter.on_flush(space);
-        store.memtables.on_flush(&store.view.load(), space);
-        self.publish(Space::ALL.map(|other| other == space));
-        Ok(())
+        let active = store.view.load().tree(space).memtables[0].clone();
+        if active.journal_position().is_some() {
+            store.watermarks.on_flush(space, active.highest_seqno());
+            store.meter.on_flush(space);
+            self.publish(space, TreeView::with_new_memtable);
+            store.flushes.add(space);
+        }
     }
 
     /// See [`crate::Engine::note_new_prefix`].
     pub fn note_new_prefix(&self, space: Space, prefix: &[u8]) {
-        let Some(range) = key_range(prefix, None) else { return };
+        if let Some(range) = key_range(prefix, None) {
+            self.publish(space, |tree| tree.with_new_range(range));
+        }
+    }
+
+    fn publish(&self, space: Space, change: impl FnOnce(&TreeView) -> TreeView) {
         let old = self.store.view.load_full();
         let mut trees = old.trees.clone();
-        let mut view = TreeView::capture(self.store.keyspace(space), Some(old.tree(space)));
-        view.add_new_range(range);
-        trees[space as usize] = Arc::new(view);
-        self.replace_view(trees);
-    }
-
-    fn publish(&self, is_outdated: [bool; Space::ALL.len()]) {
-        let old = self.store.view.load_full();
-        let trees = Space::ALL.map(|space| match is_outdated[space as usize] {
-            true => Arc::new(TreeView::capture(self.store.keyspace(space), Some(old.tree(space)))),
-            false => old.trees[space as usize].clone(),
-        });
-        self.replace_view(trees);
-    }
-
-    fn replace_view(&self, trees: [Arc<TreeView>; Space::ALL.len()]) {
-        let seqno = self.store.database.seqno().into();
-        let old = self.store.view.swap(Arc::new(View { trees, seqno }));
+        trees[space as usize] = Arc::new(change(old.tree(space)));
+        self.store.view.store(Arc::new(View { trees, seqno: old.newest().seqno.into() }));
         lock(&self.store.retired).push(old);
     }
 }

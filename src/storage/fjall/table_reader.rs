@@ -1,7 +1,8 @@
 //! Looks up a key in one table, optionally without waiting for the disk.
 //!
-//! Fjall's own lookup always waits, so an event loop could not use it even for data that is in the page cache. It also
-//! caches every data block. With more data than cache, those evict the filters and indexes and are rarely used again.
+//! `lsm-tree`'s own lookup always waits, so an event loop could not use it even for data that is in the page cache. It
+//! also caches every data block. With more data than cache, those evict the filters and indexes and are rarely used
+//! again.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -13,12 +14,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use ::fjall::{AbstractTree, Keyspace, SeqNo, Slice};
 use kv_core::sync::lock;
 use lsm_tree::coding::Decode;
 use lsm_tree::table::block::{BlockType, Header};
 use lsm_tree::table::filter::block::FilterBlock;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
+use lsm_tree::{AbstractTree, AnyTree, SeqNo, Slice};
 use lsm_tree::{CompressionType, DescriptorTable, Error, GlobalTableId, InternalValue, Result, Table};
 use rustix::io::Errno;
 
@@ -72,7 +73,7 @@ pub(super) struct TableReader {
     table: Table,
     id: GlobalTableId,
     files: Option<Arc<DescriptorTable>>,
-    /// The top-level indexes of the filter and of the data. Fjall does not share its own copies.
+    /// The top-level indexes of the filter and of the data. `lsm-tree` does not share its own copies.
     filter_index: OnceLock<IndexBlock>,
     data_index: OnceLock<IndexBlock>,
     uncompressed_bytes: OnceLock<Option<u64>>,
@@ -93,8 +94,8 @@ impl Deref for TableReader {
 }
 
 impl TableReader {
-    pub fn new(space: &Keyspace, table: Table) -> TableReader {
-        let (id, files) = ((space.tree.id(), table.id()).into(), space.tree.tree_config().descriptor_table.clone());
+    pub fn new(tree: &AnyTree, table: Table) -> TableReader {
+        let (id, files) = ((tree.id(), table.id()).into(), tree.tree_config().descriptor_table.clone());
         let (filter_index, data_index, loads, is_preloaded) = Default::default();
         TableReader {
             table,
@@ -116,7 +117,7 @@ impl TableReader {
         (self.pinned_filter_size() + self.pinned_block_index_size() + own.iter().sum::<usize>()) as u64
     }
 
-    /// The size of the data blocks, which fjall stores but does not load. `None` if it cannot be read.
+    /// The size of the data blocks, which `lsm-tree` stores but does not load. `None` if it cannot be read.
     pub fn uncompressed_bytes(&self) -> Option<u64> {
         *self.uncompressed_bytes.get_or_init(|| {
             let block = self.read(self.regions.metadata, BlockType::Meta, ReadMode::Blocking).ok()?;
@@ -280,8 +281,9 @@ impl TableReader {
         if block.header.block_type == kind { Ok(block) } else { Err(Error::InvalidHeader("block of another type")) }
     }
 
-    /// Scans and blocking reads share fjall's descriptor. Event loops get one without readahead, which the kernel would
-    /// start whenever a missing page follows a cached one. Fjall caches it as that of a blob file: KV has none.
+    /// Scans and blocking reads share `lsm-tree`'s descriptor. Event loops get one without readahead, which the kernel
+    /// would start whenever a missing page follows a cached one. `lsm-tree` caches it as that of a blob file: KV has
+    /// none.
     fn file(&self, mode: ReadMode) -> io::Result<Arc<File>> {
         let cached = self.files.as_ref().and_then(|files| match mode.may_wait() {
             true => files.access_for_table(&self.id),
@@ -358,12 +360,17 @@ mod tests {
     use ::fjall::config::PinningPolicy;
     use ::fjall::{Database, KeyspaceCreateOptions};
 
+    use super::super::keyspaces::Keyspace;
     use super::super::layout;
     use super::super::table_scan::{SliceRange, TableScan};
     use super::super::tests::{flush, open};
     use super::super::tree_view::TreeView;
     use super::*;
     use crate::{Batch, Engine, Space};
+
+    fn view_of(space: &::fjall::Keyspace) -> TreeView {
+        TreeView::new(&Keyspace::new(1, space.tree.clone()), 0)
+    }
 
     fn check_scans(table: &TableReader) {
         let key = |key: u32| ::fjall::Slice::from(key.to_be_bytes());
@@ -386,7 +393,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::builder(dir.path()).cache_size(0).open().unwrap();
         let unpinned = || KeyspaceCreateOptions::default().index_block_pinning_policy(PinningPolicy::all(false));
-        for (number, options) in [layout::options, KeyspaceCreateOptions::default, unpinned].into_iter().enumerate() {
+        for (number, options) in
+            [layout::fjall_options, KeyspaceCreateOptions::default, unpinned].into_iter().enumerate()
+        {
             let space = database.keyspace(&number.to_string(), options).unwrap();
             // The snapshot keeps the versions of one key, which then span several blocks.
             let _snapshot = database.snapshot();
@@ -395,7 +404,7 @@ mod tests {
             (0..500u32).for_each(|key| space.remove((6 * key).to_be_bytes()).unwrap());
             space.rotate_memtable_and_wait().unwrap();
             for _ in 0..2 {
-                let view = TreeView::capture(&space, None);
+                let view = view_of(&space);
                 for key in (0..16_020u32).step_by(7).map(u32::to_be_bytes) {
                     let expected = space.get(key).unwrap().map(Into::into);
                     match view.get(&key, SeqNo::MAX, ReadMode::NonBlocking) {
@@ -450,7 +459,7 @@ mod tests {
         let space = database.keyspace("objects", KeyspaceCreateOptions::default).unwrap();
         space.insert("key", vec![1; 4 << 20]).unwrap();
         space.rotate_memtable_and_wait().unwrap();
-        let view = TreeView::capture(&space, None);
+        let view = view_of(&space);
         let file = view.tables.iter().next().unwrap().file(ReadMode::NonBlocking).unwrap();
         rustix::fs::fadvise(&*file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
         let read = |offset| {

@@ -1,16 +1,16 @@
 //! Scans a range of one table.
 //!
-//! Fjall's own iterator caches every block, so a backup or a repair would fill the block cache with blocks that it
+//! `lsm-tree`'s own iterator caches every block, so a backup or a repair would fill the block cache with blocks that it
 //! reads once. Here, only the first block of a scan may enter the cache. That one is read again by each poll of a
 //! queue, and by each page of a long scan while other tables supply the entries.
 
 use std::ops::Bound;
 
-use ::fjall::{SeqNo, Slice};
 use lsm_tree::table::block::decoder::ParsedItem;
 use lsm_tree::table::data_block::Iter as BlockIter;
 use lsm_tree::table::{BlockHandle, DataBlock, IndexBlock, KeyedBlockHandle};
 use lsm_tree::{InternalValue, Result};
+use lsm_tree::{SeqNo, Slice};
 
 use super::is_corruption;
 use super::table_reader::{Admission, LARGE_BLOCK_BYTES, ReadMode, TableReader};

@@ -1,7 +1,7 @@
 //! Chooses the size of the tables that a compaction writes.
 //!
-//! Fjall limits a table's compressed size. Until the table is complete, its index holds keys that are slices of the
-//! uncompressed input blocks. With large values that compress well, one table would keep gigabytes in memory.
+//! `lsm-tree` limits a table's compressed size. Until the table is complete, its index holds keys that are slices of
+//! the uncompressed input blocks. With large values that compress well, one table would keep gigabytes in memory.
 
 use super::compactors::TABLE_BYTES;
 use super::table_reader::LARGE_BLOCK_BYTES;

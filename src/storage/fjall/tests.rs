@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, thread};
 
-use ::fjall::AbstractTree;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -45,8 +44,13 @@ pub(super) fn until(what: &str, mut is_done: impl FnMut() -> bool) {
 }
 
 pub(super) fn flush(engine: &FjallEngine, space: Space) {
-    engine.store.writer().flush(space).unwrap();
-    until("the flush ends", || engine.store.keyspace(space).sealed_memtable_count() == 0);
+    engine.store.writer().flush(space);
+    flushers::flush_sealed(&engine.store, None, space).unwrap();
+    engine.store.refresh();
+}
+
+pub(super) fn compact(engine: &FjallEngine, space: Space) {
+    major::compact(&engine.store.keyspace(space).tree, compactors::TABLE_BYTES, engine.store.visible_seqno()).unwrap();
     engine.store.refresh();
 }
 
@@ -61,42 +65,6 @@ fn a_table_that_is_ahead_of_the_journal_is_reported() {
     assert!(FjallEngine::open(dir.path(), &SETTINGS).is_err_and(|error| error.is_journal_damage()));
     salvage::salvage(dir.path()).unwrap();
     assert!(open(dir.path()).has_partial_batches());
-}
-
-/// Like recovery, this seals a memtable that no view has captured. The caller must hold the flush lock.
-fn seal_unknown_memtable(engine: &FjallEngine) {
-    let space = engine.store.keyspace(Space::Meta);
-    let writer = engine.store.writer();
-    for key in ["key/1", "key/2"] {
-        space.insert(key, "value").unwrap();
-        space.rotate_memtable().unwrap();
-    }
-    drop(writer);
-    engine.store.refresh();
-    assert!(engine.read(|reader| Ok(reader.view.tree(Space::Meta).has_unknown_memtable())).unwrap());
-}
-
-#[test]
-fn a_scan_past_damage_waits_for_memtables_that_the_view_lacks() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path());
-    let flush_lock = engine.store.keyspace(Space::Meta).tree.get_flush_lock();
-    seal_unknown_memtable(&engine);
-    drop(flush_lock);
-    assert_eq!(engine.scan_readable(Space::Meta, b"key/", None, 10).unwrap().entries.len(), 2);
-}
-
-#[test]
-fn scans_past_damage_share_one_time_limit_for_a_stuck_flush() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path());
-    let _flush_lock = engine.store.keyspace(Space::Meta).tree.get_flush_lock();
-    seal_unknown_memtable(&engine);
-    let began = Instant::now();
-    engine.recovery_flush_deadline.set(began).unwrap();
-    let error = engine.scan_readable(Space::Meta, b"key/", None, 10).unwrap_err();
-    assert!(error.to_string().contains("try again"), "{error}");
-    assert!(began.elapsed() < Duration::from_secs(30));
 }
 
 #[test]
@@ -134,7 +102,7 @@ fn an_idle_engine_frees_replaced_values_even_after_a_restart() {
         engine.apply(batch).unwrap();
     };
     (0..200).for_each(|number| write(number, VALUE_BYTES));
-    engine.store.keyspace(Space::Objects).rotate_memtable_and_wait().unwrap();
+    flush(&engine, Space::Objects);
     engine.note_replaced(199 * VALUE_BYTES as u64);
     (1..200).for_each(|number| write(number, 1));
     drop(engine);
@@ -186,7 +154,7 @@ fn a_failure_in_the_background_poisons() {
     let error = (0..10_000)
         .find_map(|_| {
             let applied = engine.apply(batch.clone());
-            engine.store.keyspace(Space::Objects).rotate_memtable().unwrap();
+            engine.store.writer().flush(Space::Objects);
             applied.err()
         })
         .unwrap();

@@ -1,8 +1,7 @@
 //! Slows writers down when they outrun flushes or compactions.
 //!
 //! The allowed rate falls steadily as the backlog grows, so heavy writers settle at the rate that the disk sustains,
-//! and light ones never wait. Writes stop only at the limit of the backlog. Fjall's own stall begins later, and would
-//! never end if its workers had died or were waiting for disk space.
+//! and light ones never wait. Writes stop only at the limit of the backlog.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
@@ -14,7 +13,6 @@ use kv_core::sync::lock;
 
 use super::memtables::MemtableLimits;
 use super::store::Store;
-use super::tree_view::memory_bytes;
 use super::view::View;
 use crate::StorageError;
 
@@ -22,12 +20,12 @@ use crate::StorageError;
 const YOUNG_RUNS_THROTTLED: usize = 12;
 /// Compactions aim to stay below this many. From here on, writes fail if the disk has no space for a compaction.
 pub(super) const YOUNG_RUNS_HIGH: usize = 20;
-/// Writes stop at this many. Fjall stalls at 30.
+/// Writes stop at this many.
 pub(super) const YOUNG_RUNS_MAX: usize = 26;
-/// Writes stop at this many full memtables in a keyspace. Fjall stalls at 4, and an admitted batch adds at most two.
+/// Writes stop at this many full memtables in a keyspace.
 const SEALED_MEMTABLES_MAX: usize = 2;
-/// At that limit, the active memtable may still grow to this size, at which fjall seals none. To delete a journal,
-/// fjall may seal a nearly empty memtable during a flush, and even light writes would have to wait for that flush.
+/// At that limit, the active memtable may still grow to this size. Otherwise even light writes would wait for a flush
+/// if a nearly empty memtable is sealed meanwhile.
 const GRACE_BYTES: u64 = 2 << 20;
 /// A batch waits while the earlier ones are further ahead of the allowed rate than this.
 const BURST_BYTES: f64 = (256 << 10) as f64;
@@ -56,7 +54,7 @@ impl Throttle {
                 return Ok(());
             }
             if store.integrity.blocked_runs(&store.view.load()) >= YOUNG_RUNS_HIGH {
-                return Err(store.write_failed(std::io::Error::other("a damaged table prevents compactions").into()));
+                return Err(store.write_failed(std::io::Error::other("a damaged table prevents compactions")));
             }
             if (pressure >= 1.0 || backlog.runs >= YOUNG_RUNS_HIGH as f64) && store.budget.bytes_for_merges() == 0 {
                 return Err(StorageError::DiskFull { path: store.path.clone(), bytes_free: store.budget.bytes_free() });
@@ -111,16 +109,17 @@ fn between(value: f64, from: f64, to: f64) -> f64 {
 impl Backlog {
     fn measure(view: &View, limits: &MemtableLimits, batch_bytes: u64) -> Backlog {
         let (mut runs, mut pressure, mut is_flushing) = (0.0f64, 0.0f64, false);
-        for tree in view.trees.iter().filter(|tree| tree.sealed > 0 || tree.tables.young_runs >= YOUNG_RUNS_THROTTLED) {
-            let active_bytes = memory_bytes(&tree.memtables[0]);
+        for tree in view.trees.iter().filter(|tree| tree.sealed() > 0 || tree.tables.young_runs >= YOUNG_RUNS_THROTTLED)
+        {
+            let active_bytes = tree.memtables[0].memory_bytes();
             // Only a flush or compaction can lower the pressure, so an active memtable never counts as a whole one.
             let filled = (active_bytes as f64 / limits.typical_bytes as f64).min(0.95);
-            let (memtables, memtables_max) = (tree.sealed as f64 + filled, SEALED_MEMTABLES_MAX as f64);
+            let (memtables, memtables_max) = (tree.sealed() as f64 + filled, SEALED_MEMTABLES_MAX as f64);
             runs = runs.max(tree.tables.young_runs as f64 + memtables);
-            if tree.sealed != SEALED_MEMTABLES_MAX || active_bytes + batch_bytes >= GRACE_BYTES {
+            if tree.sealed() != SEALED_MEMTABLES_MAX || active_bytes + batch_bytes >= GRACE_BYTES {
                 pressure = pressure.max(between(memtables, memtables_max - 0.5, memtables_max));
             }
-            is_flushing |= tree.sealed > 0;
+            is_flushing |= tree.sealed() > 0;
         }
         if is_flushing {
             pressure = pressure.max(between(view.memtable_bytes() as f64 / limits.total_bytes as f64, 0.75, 1.0));
@@ -148,7 +147,7 @@ impl Backlog {
 
 #[cfg(test)]
 mod tests {
-    use ::fjall::AbstractTree;
+    use lsm_tree::AbstractTree;
 
     use super::super::tests::open;
     use super::*;
@@ -165,8 +164,7 @@ mod tests {
             let mut batch = Batch::default();
             batch.put(Space::Objects, vec![1], vec![1]);
             engine.apply(batch).unwrap();
-            assert!(space.rotate_memtable().unwrap());
-            store.refresh();
+            store.writer().flush(Space::Objects);
             let pressure = |bytes| Backlog::measure(&store.view.load(), &store.memtables, bytes).pressure();
             assert_eq!([1000, GRACE_BYTES].map(pressure), expected);
         }

@@ -1,15 +1,13 @@
 //! What readers see: a version of each keyspace, up to the last complete batch.
 //!
-//! Fjall inserts a batch's entries one by one. Its `get` sees them at once, and so does a snapshot if a flush or
-//! compaction ends meanwhile, because that publishes a later sequence number. A [`View`] has its own sequence number,
-//! which only the end of a batch advances.
+//! A batch's entries are inserted in steps. A [`View`] has a sequence number, which only the end of a batch advances.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use ::fjall::SeqNo;
 use bytes::Bytes;
 use lsm_tree::Result;
+use lsm_tree::SeqNo;
 
 use super::table_reader::ReadMode;
 use super::tree_view::TreeView;
@@ -47,12 +45,12 @@ impl View {
     }
 
     pub fn is_flushing(&self) -> bool {
-        self.trees.iter().any(|tree| tree.sealed > 0)
+        self.trees.iter().any(|tree| tree.sealed() > 0)
     }
 
     /// The most level-0 runs that any keyspace has, once its sealed memtables are flushed.
     pub fn young_runs(&self) -> usize {
-        self.trees.iter().map(|tree| tree.tables.young_runs + tree.sealed).max().unwrap_or(0)
+        self.trees.iter().map(|tree| tree.tables.young_runs + tree.sealed()).max().unwrap_or(0)
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::thread;
 
-use ::fjall::{AbstractTree, SeqNo};
+use lsm_tree::{AbstractTree, SeqNo};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -72,14 +72,13 @@ fn a_page_passes_a_bounded_number_of_tombstones() {
     assert_eq!(engine.scan(Space::Hints, b"", None, 1).unwrap().len(), 1);
 }
 
-/// Nothing is written after the flushes, so fjall itself would compact no further.
 #[test]
 fn a_backlog_is_compacted_without_further_writes() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open_with_memory(dir.path(), 64 * MIB);
     for round in 0..2 * throttle::YOUNG_RUNS_MAX as u8 {
         write(&engine, Space::Objects, 0..100, Some(&[round]));
-        engine.store.writer().flush(Space::Objects).unwrap();
+        engine.store.writer().flush(Space::Objects);
     }
     flush(&engine, Space::Objects);
     until("level 0 is merged", || engine.store.view.load().young_runs() < 4);
@@ -99,9 +98,10 @@ fn steps_reclaim_garbage_and_leave_other_tables_alone() {
     lsm.major_compact(table_bytes, SeqNo::MAX).unwrap();
     let (bytes, first_new_table) = (lsm.disk_space(), lsm.next_table_id());
     // Only a large keyspace is compacted in steps, and no watermark follows its removals.
-    for key in 0..2000u32 {
-        engine.store.keyspace(Space::Objects).remove(key.to_be_bytes()).unwrap();
-    }
+    let mut batch = Batch::default();
+    (0..2000u32).for_each(|key| batch.remove(Space::Objects, key.to_be_bytes().to_vec()));
+    batch.put(Space::Objects, 2000u32.to_be_bytes().to_vec(), "last");
+    engine.apply(batch).unwrap();
     flush(&engine, Space::Objects);
     until("the steps end", || stepwise::compact_in_steps(&engine.store, &pacer, Space::Objects, table_bytes));
     assert!(lsm.disk_space() < bytes * 6 / 10, "{} of {bytes} bytes are left", lsm.disk_space());

@@ -1,6 +1,6 @@
 //! Keeps recovery from replaying what has been flushed.
 //!
-//! Fjall does not record how far a keyspace is flushed. It uses the highest sequence number in the keyspace's tables,
+//! Nothing records how far a keyspace is flushed. Recovery uses the highest sequence number in the keyspace's tables,
 //! which falls when a compaction drops the newest tombstones together with their values. Recovery would then load all
 //! those values from the journal again, and a compressed journal can hold gigabytes of them.
 //!
@@ -13,15 +13,14 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ::fjall::{AbstractTree, SeqNo};
 use bytes::Bytes;
+use lsm_tree::{AbstractTree, SeqNo};
 
 use super::compactors::TABLE_BYTES;
 use super::store::Store;
 use super::throttle::YOUNG_RUNS_HIGH;
-use super::tree_view::TreeView;
-use crate::Space;
-use crate::StorageError;
+use super::view::View;
+use crate::{Batch, Space, StorageError};
 
 /// Its value is empty, and scans skip it.
 pub(super) const KEY: &[u8] = b"\xff\xff\xffwatermark";
@@ -32,13 +31,28 @@ const SMALL_BYTES_MAX: u64 = 8 * TABLE_BYTES;
 pub(super) struct Watermarks([AtomicU64; Space::ALL.len()]);
 
 impl Watermarks {
-    pub fn on_flush(&self, space: Space, highest: Option<SeqNo>) {
-        self.0[space as usize].fetch_max(highest.unwrap_or(0), Relaxed);
+    pub fn on_flush(&self, space: Space, highest: SeqNo) {
+        self.0[space as usize].fetch_max(highest, Relaxed);
     }
 }
 
-pub(super) fn follows_removals(tree: &TreeView) -> bool {
-    tree.tables.bytes() <= SMALL_BYTES_MAX
+/// A batch that only writes [`KEY`].
+pub(super) fn batch(space: Space) -> Batch {
+    Batch { changes: vec![(space, Bytes::from_static(KEY), Some(Bytes::new()))] }
+}
+
+/// Adds [`KEY`] where the batch needs it, and returns which keyspaces the batch changes.
+pub(super) fn complete(batch: &mut Batch, view: &View) -> [bool; Space::ALL.len()] {
+    let mut ends_with_removal = [None; Space::ALL.len()];
+    for (space, _, value) in &batch.changes {
+        ends_with_removal[*space as usize] = Some(value.is_none());
+    }
+    for space in Space::ALL {
+        if ends_with_removal[space as usize] == Some(true) && view.tree(space).tables.bytes() <= SMALL_BYTES_MAX {
+            batch.put(space, Bytes::from_static(KEY), Bytes::new());
+        }
+    }
+    ends_with_removal.map(|last| last.is_some())
 }
 
 /// Flushes [`KEY`] in the keyspaces whose tables show less than what has been flushed.
@@ -46,11 +60,11 @@ pub(super) fn restore(store: &Store) -> Result<(), StorageError> {
     for space in Space::ALL {
         let flushed = store.watermarks.0[space as usize].load(Relaxed);
         let lsm = &store.keyspace(space).tree;
-        let may_flush = lsm.sealed_memtable_count() == 0 && lsm.l0_run_count() < YOUNG_RUNS_HIGH;
+        let may_flush = store.view.load().tree(space).sealed() == 0 && lsm.l0_run_count() < YOUNG_RUNS_HIGH;
         if may_flush && lsm.get_highest_persisted_seqno().unwrap_or(0) < flushed {
-            let writer = store.writer();
-            writer.commit(std::iter::once((space, Bytes::from_static(KEY), Some(Bytes::new()))))?;
-            writer.flush(space)?;
+            let mut writer = store.writer();
+            writer.commit(batch(space))?;
+            writer.flush(space);
         }
     }
     Ok(())
@@ -58,6 +72,7 @@ pub(super) fn restore(store: &Store) -> Result<(), StorageError> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::memtable::BatchId;
     use super::super::tests::{flush, open_with_memory, until};
     use super::*;
     use crate::{Batch, Engine, Ranges, Space};
@@ -93,10 +108,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let engine = open_with_memory(dir.path(), 64 << 20);
         let space = engine.store.keyspace(Space::Objects);
+        let memtable = engine.store.view.load().tree(Space::Objects).memtables[0].clone();
         // As in a large keyspace, no watermark follows the removal.
-        space.insert("key", "value").unwrap();
-        space.remove("key").unwrap();
-        let removal = space.tree.get_highest_seqno();
+        let batch = BatchId { seqno: engine.store.spaces.seqno.next(), journal_position: 0 };
+        memtable.insert(batch, std::iter::once((&b"key"[..], None)));
+        let removal = Some(batch.seqno);
         flush(&engine, Space::Objects);
         space.tree.major_compact(u64::MAX, SeqNo::MAX).unwrap();
         until("the watermark is flushed", || space.tree.get_highest_persisted_seqno() > removal);

@@ -1,20 +1,12 @@
-//! The number and priority of fjall's worker threads.
+//! The priority of the engine's background threads.
 //!
-//! A flush occupies a core for a tenth of a second, and a compaction for seconds. Two settings keep requests fast:
-//!
-//! - *Four free workers*, however few cores there are. After a flush every worker is asked to compact. The first, which
-//!   is reserved for flushes, requeues the task until another takes it, and spins if all others are busy. With fjall's
-//!   default of two workers on two cores, one compaction occupied both. A single worker deadlocks on its full queue.
-//!   The workers compact only the keyspaces that an older release created.
-//! - *Lower priority*, so that request threads preempt them. Only slightly lower, because writes stall when the workers
-//!   fall behind.
+//! A flush occupies a core for a tenth of a second, and a compaction for seconds. Their priority is lower, so that
+//! request threads preempt them. It is only slightly lower, because writes stall when they fall behind.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::{panic, thread};
 
-/// A worker waits for each paced flush.
-pub const WORKERS: usize = 4 + super::flushers::THREADS;
 /// At this niceness a worker gets a quarter of a contended core.
 const NICENESS: i32 = 5;
 

@@ -1,8 +1,8 @@
 //! Starts the writeback of tables while they are being written, like RocksDB's `bytes_per_sync`.
 //!
-//! Fjall fsyncs a table only when it is complete, and journal fsyncs then queue behind tens of megabytes. Behind 32 MB
-//! they were measured to wait 80 ms, or 28 ms if writeback is started every few milliseconds. Calling fsync that often
-//! would double the journal's total wait, because each call also commits the table's file system metadata.
+//! `lsm-tree` fsyncs a table only when it is complete, and journal fsyncs then queue behind tens of megabytes. Behind
+//! 32 MB they were measured to wait 80 ms, or 28 ms if writeback is started every few milliseconds. Calling fsync that
+//! often would double the journal's total wait, because each call also commits the table's file system metadata.
 
 use std::fs::File;
 use std::io;

@@ -9,8 +9,8 @@ use crate::BenchError;
 const PROFILE: &str = "profile-";
 /// Callgrind ends the name of a profile with the number of its thread.
 const EVENT_LOOP: &str = "-01";
-/// Only the disk thread calls the functions of this module.
-const ENGINE_WRITE: &str = "fjall::batch::";
+/// Only the disk thread calls the functions of this type.
+const ENGINE_WRITE: &str = "kv_node::store::disk::Writer";
 /// A worker thread runs the long batches of a transactional bucket.
 const EXECUTOR: &str = "kv_transactions::state::executor::";
 /// Every event loop calls the functions of this crate.
@@ -110,8 +110,8 @@ mod tests {
     fn background_threads_do_not_count() {
         let profiles = [
             profile(1, "tokio::runtime::io::driver::Driver::turn"),
-            profile(4, "fjall::worker_pool::worker_tick"),
-            profile(7, "fjall::batch::WriteBatch::commit"),
+            profile(4, "kv_storage::fjall::flushers::run"),
+            profile(7, "<kv_node::store::disk::Writer>::run"),
         ];
         assert_eq!(count(&profiles).unwrap(), 140);
     }

@@ -4,8 +4,8 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use ::fjall::SeqNo;
 use bytes::Buf;
+use lsm_tree::SeqNo;
 
 use super::{ENTRY_BYTES, FILE, FJALL_KEYSPACE, FORMAT, MARKER};
 use crate::fjall::manifest;
@@ -146,7 +146,7 @@ impl JournalCheck {
         }
     }
 
-    /// Counts the missing batches that no table can have. Call it before fjall's recovery, which writes new manifests.
+    /// Counts the missing batches that no table can have. Call it before a flush writes a new manifest.
     pub fn missing_batches(&self, database: &Path) -> Result<u64, StorageError> {
         for demand in self.demands.iter().filter(|demand| demand.missing_batches > 0) {
             if !demand.may_be_flushed(database)? {

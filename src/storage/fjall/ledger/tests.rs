@@ -5,7 +5,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::super::batches::examples::heads;
 use super::super::journal::Journals;
-use super::super::tests::{flush, open};
+use super::super::tests::{compact, flush, open};
 use super::super::{FjallEngine, Settings};
 use super::*;
 use crate::{Batch, Engine, Space};
@@ -83,18 +83,19 @@ fn an_outdated_ledger_tells_a_flush_from_a_compaction() {
     for is_flushed in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path());
-        let hints = engine.store.keyspace(Space::Hints).clone();
         write_synced(&engine, Space::Hints, 1);
         flush(&engine, Space::Hints);
-        hints.major_compact().unwrap();
+        compact(&engine, Space::Hints);
         write_synced(&engine, Space::Hints, 2);
-        engine.store.ledger.on_tables_changed(&hints);
+        let tables = engine.store.view.load().tree(Space::Hints).tables.clone();
+        engine.store.ledger.on_tables_changed(engine.store.keyspace(Space::Hints), &tables);
+        drop(tables);
         let outdated = fs::read(dir.path().join(FILE)).unwrap();
         match is_flushed {
             true => flush(&engine, Space::Hints),
-            false => hints.major_compact().unwrap(),
+            false => compact(&engine, Space::Hints),
         }
-        drop((hints, engine));
+        drop(engine);
         fs::write(dir.path().join(FILE), outdated).unwrap();
         fs::write(dir.path().join("0.jnl"), []).unwrap();
         assert_eq!(is_refused(dir.path()), !is_flushed);
@@ -118,7 +119,7 @@ fn no_version_of_the_file_demands_a_journal_that_was_deleted_on_purpose() {
                 engine = open(dir.path());
             }
             1..6 => Space::ALL.into_iter().for_each(|space| flush(&engine, space)),
-            6..9 => engine.store.keyspace(space).major_compact().unwrap(),
+            6..9 => compact(&engine, space),
             9..20 => write(&engine, space, 1, None),
             _ => write(&engine, space, 1, Some(incompressible.clone())),
         }

@@ -155,7 +155,7 @@ fn a_power_loss_at_any_step_loses_nothing() {
     // Without the engine's threads, nothing is flushed.
     let store = engine.store.clone();
     drop(engine);
-    let synced_bytes = fs::metadata(engine_path.join("0.jnl")).unwrap().len() as usize;
+    let synced_bytes = store.journal.position() as usize;
     write_identity(dir.path(), FORMAT_NEW);
     move_keys(&store, 0).unwrap();
     drop(store);

@@ -9,8 +9,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use ::fjall::SeqNo;
 use lsm_tree::InternalValue;
+use lsm_tree::SeqNo;
 use lsm_tree::coding::Decode;
 use lsm_tree::file::MAGIC_BYTES;
 use lsm_tree::table::block::decoder::ParsedItem;
@@ -23,6 +23,8 @@ const HEADER_BYTES: usize = Header::serialized_len();
 /// The unit in which a disk fails.
 const SECTOR_BYTES: u64 = 4096;
 const SEARCH_BYTES: u64 = 64 << 10;
+
+use super::super::batches::decompress;
 
 /// A file whose unreadable sectors read as zeros, which no checksum accepts.
 pub(super) struct LenientFile {
@@ -157,9 +159,4 @@ impl DataBlocks {
 
 fn end_of(at: u64, header: &Header) -> u64 {
     at + HEADER_BYTES as u64 + u64::from(header.data_length)
-}
-
-pub(super) fn decompress(stored: &[u8], length: usize) -> Option<Vec<u8>> {
-    let mut data = vec![0; length];
-    (lz4_flex::block::decompress_into(stored, &mut data).ok()? == length).then_some(data)
 }

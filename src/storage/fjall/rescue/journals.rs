@@ -1,27 +1,22 @@
-//! The readable batches of the journals. Only their keys are kept in memory, and fjall limits the size of the journals.
+//! The readable batches of the journals. Only their keys are kept in memory, and the size of the journals is limited.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::path::{Path, PathBuf};
 
-use ::fjall::SeqNo;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use kv_core::sort::ColdSort;
+use lsm_tree::SeqNo;
 
-use super::super::batches::Batches;
+use super::super::batches::{self, Batches, HEAD, HEAD_BYTES, ITEM, decompress};
 use super::super::ledger::{LedgerState, StoredLedgers};
 use super::super::numbered::number;
 use super::super::origin::KnownBatch;
 use super::super::{cut, is_journal};
-use super::blocks::{LenientFile, decompress};
+use super::blocks::LenientFile;
 use super::tables::Tables;
 use super::{Removals, directory_of, is_placeholder, space_of};
 use crate::{Space, StorageError, disk};
-
-/// The tags of a batch's header and of an item, and the size of that header (fjall 3.1, `journal/entry.rs`).
-const HEAD: u8 = 1;
-const ITEM: u8 = 2;
-const HEAD_BYTES: usize = 13;
 
 struct Journal {
     path: PathBuf,
@@ -153,23 +148,13 @@ impl Survey {
         let mut keyspaces = BTreeMap::<u64, BTreeMap<Bytes, Change>>::new();
         for (number, journal) in self.0.iter().enumerate() {
             for (at, seqno) in &journal.batches {
-                let items = (at.start + HEAD_BYTES) as u64..at.end as u64;
-                let content = journal.file.read_exact(items.clone());
+                let content = journal.file.read_exact(at.start as u64..at.end as u64);
                 let content = content.map_err(|error| StorageError::io(&journal.path, error))?;
-                // The survey has verified the batch, so all its lengths are right.
-                let mut rest = &content[..];
-                while rest.get_u8() == ITEM {
-                    let is_tombstone = rest.get_u8() != 0;
-                    let is_compressed = rest.get_u8() != 0;
-                    let keyspace = rest.get_u64_le();
-                    let key_bytes = rest.get_u16_le();
-                    let value_bytes = rest.get_u32_le();
-                    let length = is_compressed.then_some(value_bytes);
-                    let stored_bytes = rest.get_u32_le();
-                    let key = rest.copy_to_bytes(key_bytes.into());
-                    let start = items.end - rest.len() as u64;
-                    let is_removal = is_tombstone || is_placeholder(&key, &rest[..stored_bytes as usize]);
-                    rest.advance(stored_bytes as usize);
+                for item in batches::items(&content) {
+                    let keyspace = item.keyspace;
+                    let key = Bytes::copy_from_slice(item.key);
+                    let start = (at.start + item.offset) as u64;
+                    let is_removal = item.is_removal || is_placeholder(&key, item.stored);
 
                     // A flush drops the removed entries of a Raft log, which can replace damaged records.
                     let is_needed = keyspace == directory_of(Space::Queues) || flushed(keyspace) < Some(*seqno);
@@ -181,8 +166,8 @@ impl Survey {
                     change.seqno = *seqno;
                     change.is_removal = is_removal;
                     if !is_removal {
-                        let at = start..start + u64::from(stored_bytes);
-                        change.value = Some(StoredValue { journal: number, at, length });
+                        let at = start..start + item.stored.len() as u64;
+                        change.value = Some(StoredValue { journal: number, at, length: item.original_bytes });
                     }
                 }
             }

@@ -7,11 +7,11 @@ use std::ops::{Bound, Range};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use ::fjall::SeqNo;
 use bytes::{Buf, Bytes};
 use kv_core::sort::ColdSort;
 use kv_core::sync::lock;
 use lsm_tree::InternalValue;
+use lsm_tree::SeqNo;
 
 use super::super::manifest;
 use super::blocks::{DataBlocks, Found, is_bad_sector};

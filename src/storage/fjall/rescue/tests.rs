@@ -123,7 +123,7 @@ fn the_journal_replaces_a_table_or_a_manifest_that_is_lost() {
 
 #[test]
 fn the_input_of_a_finished_compaction_brings_no_key_back() {
-    use ::fjall::AbstractTree;
+    use lsm_tree::AbstractTree;
     let dir = tempfile::tempdir().unwrap();
     let expected = create(dir.path(), 3);
     let oldest = tables(dir.path()).into_iter().min_by_key(|path| number(path)).unwrap();

@@ -6,7 +6,6 @@ use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
 use super::super::flush_timer::{FlushTimer, INTERVAL};
-use super::super::journal::JournalExtent;
 use super::super::tests::{flush, open, until};
 use super::super::{FjallEngine, Settings};
 use super::*;
@@ -33,8 +32,11 @@ fn database(midway: fn(&FjallEngine)) -> (TempDir, Vec<Vec<u8>>) {
     midway(&engine);
     write(&engine, 3..6);
     engine.sync().unwrap();
-    for space in engine.store.spaces.iter() {
-        engine.store.ledger.on_tables_changed(space);
+    for space in Space::ALL {
+        engine
+            .store
+            .ledger
+            .on_tables_changed(engine.store.keyspace(space), &engine.store.view.load().tree(space).tables);
     }
     drop(engine);
     let content = journal(dir.path());
@@ -48,7 +50,7 @@ fn journal(database: &Path) -> Vec<u8> {
 
 fn flush_by_timer(engine: &FjallEngine) {
     let now = Instant::now();
-    FlushTimer::new(now).poll(&engine.store, now + INTERVAL.end).unwrap();
+    FlushTimer::new(now).poll(&engine.store, now + INTERVAL.end);
     until("the flushes end", || !engine.store.view.load().is_flushing());
 }
 
@@ -166,14 +168,10 @@ fn a_lost_ledger_is_reported_unless_the_database_never_had_one() {
 }
 
 #[test]
-fn a_recovered_memtable_may_need_the_oldest_journal() {
-    let (dir, _) = database(|_| {});
-    let engine = open(dir.path());
-    let other = tempfile::tempdir().unwrap();
-    let journals = [10, 20].map(|first| JournalExtent { first, last: first, batches: 1 });
-    ledger::Ledger::open(other.path(), &engine.store.spaces, &journals).unwrap();
-    let mut check = JournalCheck::load(other.path()).unwrap();
-    assert_eq!(check.flushed_below(), 10);
-    check.on_batch(20);
-    assert_eq!(check.missing_batches(dir.path()).unwrap(), 0, "fjall may have deleted that journal");
+fn a_replayed_memtable_still_needs_the_oldest_journal() {
+    let (dir, _) = database(|engine| engine.store.journal.start_next().unwrap());
+    drop(open(dir.path()));
+    fs::remove_file(dir.path().join("0.jnl")).unwrap();
+    let error = FjallEngine::open(dir.path(), &Settings::default()).err().unwrap();
+    assert!(error.to_string().contains("3 fsynced batches"), "{error}");
 }
