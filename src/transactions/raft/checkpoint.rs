@@ -34,7 +34,9 @@ const BATCH_CHANGES_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// A checkpoint that is ahead writes batches that are this many times smaller, and pauses after each.
 const PACED_DIVISOR: usize = 8;
-const PAUSE: Duration = Duration::from_millis(40);
+const PAUSE_MAX: Duration = Duration::from_millis(40);
+/// The sum of its pauses. Until it ends, scans pass the keys that it removes, and a restart replays its log.
+const PAUSES_MAX: Duration = Duration::from_secs(6);
 
 impl Machine {
     /// How full the committed layer is. A checkpoint begins at 1.
@@ -183,7 +185,7 @@ impl Machine {
             if !rest.is_empty() {
                 self.storage.write_bulk(std::mem::take(&mut batch)).await?;
                 if self.is_ahead(progress(rest.len())) {
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(PAUSE_MAX.min(PAUSES_MAX * count as u32 / changes.len() as u32)).await;
                 }
             }
         }
