@@ -10,6 +10,7 @@ use kv_core::collection::PageResult;
 
 use super::entry::{Entry, EntryTable, HashedKey};
 use super::keys::{self, Section};
+use super::layers::WARMED_KEYS;
 use super::{Pairs, delta, strings};
 
 /// An entry's share of a hash table.
@@ -53,6 +54,25 @@ impl Layer {
         replaced
     }
 
+    /// Inserts the entries in groups, so that the cache misses for the entries that a group replaces overlap.
+    pub fn extend(&mut self, mut entries: impl Iterator<Item = Entry>) {
+        let mut group = Vec::with_capacity(WARMED_KEYS);
+        loop {
+            group.extend(entries.by_ref().take(WARMED_KEYS));
+            if group.is_empty() {
+                return;
+            }
+            let mut replaced = [None; WARMED_KEYS];
+            for (replaced, entry) in replaced.iter_mut().zip(&group) {
+                *replaced = self.entries.guess(entry.hashed_key().hash);
+            }
+            replaced.into_iter().flatten().for_each(Entry::touch);
+            for entry in group.drain(..) {
+                self.insert(entry);
+            }
+        }
+    }
+
     fn add_to_index(&mut self, key: &[u8]) {
         // A slice would keep the value in memory after it has been replaced.
         if let Some(index) = key.first_chunk().and_then(|section| self.indexes.get_mut(section))
@@ -84,9 +104,7 @@ impl Layer {
         if lower.entries.len() < table.len() {
             lower.entries.to_mut().reserve(table.len());
         }
-        for entry in table.drain() {
-            lower.insert(entry);
-        }
+        lower.extend(table.drain());
         if is_reusable {
             self.entries = entries;
         }

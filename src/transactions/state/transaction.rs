@@ -372,7 +372,12 @@ impl Transaction {
     }
 
     /// About `limit` keys of one partition that start with `prefix`, and the cursor to continue at.
-    pub fn list(&mut self, from: &Cursor, prefix: &[u8], limit: usize) -> Result<(NamedRecords, Option<Cursor>), Abort> {
+    pub fn list(
+        &mut self,
+        from: &Cursor,
+        prefix: &[u8],
+        limit: usize,
+    ) -> Result<(NamedRecords, Option<Cursor>), Abort> {
         self.require_stored_records()?;
         if self.count()? == 0 {
             return Ok((vec![], None));

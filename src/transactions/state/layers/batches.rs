@@ -54,9 +54,8 @@ impl Layers {
         if self.has_proposed(term, batch) {
             self.speculation.proposed.move_to(&mut self.committed, self.cache.bytes_max());
         } else {
-            for (key, value) in batch.changes().chain(resolved.iter().map(|(key, value)| (&key[..], &value[..]))) {
-                self.committed.insert(Entry::new(key, value));
-            }
+            let changes = batch.changes().chain(resolved.iter().map(|(key, value)| (&key[..], &value[..])));
+            self.committed.extend(changes.map(|(key, value)| Entry::new(key, value)));
         }
         self.committed.log_bytes += Batch::OVERHEAD_BYTES + batch.bytes();
         self.header = batch.header;
