@@ -95,9 +95,9 @@ impl Nodes {
         Nodes::prepare(Setup { own: format!("[transfer]\n{transfer}"), ..setup(sync) }, below)?.spawn_all()
     }
 
-    /// Starts three nodes whose default bucket is transactional and has the read lease.
+    /// Starts three nodes whose default bucket is transactional.
     pub fn start_transactional(sync: Sync, below: Option<&Path>) -> Result<Nodes, BenchError> {
-        let buckets = "[buckets.default]\ntransactions = true\nread_lease = true\n";
+        let buckets = "[buckets.default]\ntransactions = true\n";
         Nodes::prepare(Setup { buckets, ..setup(sync) }, below)?.spawn_all()
     }
 

@@ -1,6 +1,6 @@
 //! `kv-bench peers --jobs`: the CPU time and the written bytes of what applications do besides `SET` and `GET`.
 //!
-//! KV has a transactional bucket with the read lease, and is the only system that waits for a replica.
+//! KV has a transactional bucket, and is the only system that waits for a replica.
 
 mod definitions;
 
