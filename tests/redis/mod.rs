@@ -13,7 +13,7 @@
 //! - [`full_disks`] covers the reads of transactional buckets that cannot write.
 //! - [`impaired`] covers cordons and bad links.
 //! - [`isolation`] covers what one client can cost the others, and [`containment`] the bugs that it can trigger.
-//! - [`time_limits`] covers what one command can cost.
+//! - [`time_limits`] covers what one command can cost, and [`command_costs`] the means that keep commands cheap.
 //! - [`streams`] and [`notifications`] cover blocked readers, keyspace events, tracking and `WAIT` across nodes.
 //! - [`failover`] covers Sentinel and Cluster clients, and [`feature_gate`] new formats during an upgrade.
 //! - [`max_bytes`], [`eviction`] and [`leader_zone`] cover those bucket properties.
@@ -51,6 +51,7 @@ mod acl;
 mod blocking;
 mod checker;
 mod collections;
+mod command_costs;
 mod connection_bursts;
 mod containment;
 mod damaged_files;
