@@ -76,7 +76,7 @@ properties! {
     /// With "atomic", their writes need a majority.
     collections: CollectionMode = CollectionMode::Atomic, since: 4, applies: WithoutTransactions, is_in_http: false;
     /// true orders all keys of the bucket in one Raft log, so that MULTI and Lua scripts are atomic over any keys.
-    /// To change it, the bucket must be empty and all nodes must be up. A Redis database is transactional by
+    /// To change it, the bucket must be empty, and for true all nodes must be up. A Redis database is transactional by
     /// default, and other buckets are not.
     transactions: bool = false, since: 5, is_inherited: false;
     /// The number of Raft groups, each with a range of Redis Cluster's hash slots. With more than 1, the keys of a
