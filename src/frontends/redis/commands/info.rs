@@ -215,8 +215,8 @@ fn stats_lines(client: &Client) -> String {
 fn cpu_lines() -> String {
     let lines = |(who, suffix)| {
         let usage = getrusage(who).ok()?;
-        let [user, system] = [usage.user_time(), usage.system_time()]
-            .map(|time| format!("{}.{:06}", time.tv_sec(), time.tv_usec()));
+        let [user, system] =
+            [usage.user_time(), usage.system_time()].map(|time| format!("{}.{:06}", time.tv_sec(), time.tv_usec()));
         Some(format!("used_cpu_user{suffix}:{user}\r\nused_cpu_sys{suffix}:{system}\r\n"))
     };
     [(UsageWho::RUSAGE_SELF, ""), (UsageWho::RUSAGE_CHILDREN, "_children")].into_iter().filter_map(lines).collect()

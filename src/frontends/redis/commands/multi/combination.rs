@@ -72,7 +72,9 @@ impl Combination {
         let weigh = |score: f64| if matches!(aggregate, Aggregate::Count) { weight } else { score * weight };
         match if is_first { Operation::Union } else { self.operation } {
             Operation::Union => self.members.append(source, |score| zero_if_nan(weigh(score))),
-            Operation::Intersection => self.members.intersect(source, |total, score| aggregate.apply(total, weigh(score))),
+            Operation::Intersection => {
+                self.members.intersect(source, |total, score| aggregate.apply(total, weigh(score)))
+            }
             Operation::Difference => {
                 self.marked += self.members.mark_removed(source);
                 if 2 * self.marked >= self.members.len() {

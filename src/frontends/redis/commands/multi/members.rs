@@ -72,8 +72,12 @@ impl Members {
     pub fn append(&mut self, other: &Members, weigh: impl Fn(f64) -> f64) {
         let offset = self.names.len() as u32;
         self.names.extend_from_slice(&other.names);
-        let moved =
-            |item: &Item| Item { start: item.start + offset, end: item.end + offset, score: weigh(item.score), ..*item };
+        let moved = |item: &Item| Item {
+            start: item.start + offset,
+            end: item.end + offset,
+            score: weigh(item.score),
+            ..*item
+        };
         self.items.extend(other.items.iter().map(moved));
     }
 
