@@ -146,7 +146,7 @@ impl Memtable {
 
     /// The last change of each key in the range before the batch `seqno`.
     pub fn entries(&self, (mut start, end): SliceRange, seqno: SeqNo) -> impl Iterator<Item = InternalValue> {
-        let mut step_keys = Some(FIRST_STEP_KEYS).filter(|_| self.journal_position().is_some());
+        let mut step_keys = self.journal_position().is_some().then_some(FIRST_STEP_KEYS);
         let next_step = move || {
             let limit = step_keys.take()?;
             let contents = self.read();
