@@ -292,18 +292,15 @@ mod tests {
         let engine = open(dir.path());
         let write = |value: Option<&'static str>| {
             let keys = (0..2 * TOMBSTONES_MIN as u32).map(|key| key.to_be_bytes().to_vec().into());
-            let changes = keys.map(|key| (Space::Records, key, value.map(Into::into))).collect();
+            let changes = keys.map(|key| (Space::Objects, key, value.map(Into::into))).collect();
             engine.apply(Batch { changes }).unwrap();
         };
         write(Some("1"));
-        flush(&engine, Space::Records);
+        flush(&engine, Space::Objects);
         write(None);
-        let store = &engine.store;
-        let mut reclaimer = SpaceReclaimer::new(store.clone(), CompactionPacer::new(store.budget.clone()));
-        until("the keyspace is empty", || {
-            reclaimer.poll();
-            let view = store.view.load();
-            !view.is_flushing() && view.tree(Space::Records).tables.iter().next().is_none()
+        until("only the watermark is left", || {
+            let view = engine.store.view.load();
+            view.tree(Space::Objects).tables.iter().map(|table| table.metadata.item_count).sum::<u64>() <= 1
         });
     }
 
