@@ -243,3 +243,19 @@ async fn a_killed_or_unblocked_client_takes_no_later_element() {
         admin.expect("LPOP jobs", "job").await;
     }
 }
+
+#[tokio::test]
+async fn a_pop_prefers_its_first_key_when_a_transaction_fills_several() {
+    let nodes = Nodes::start_single_transactional().await;
+    let mut producer = nodes.connect(1).await;
+    for (pop, pushes, expected) in [
+        ("BLPOP a b 0", "RPUSH b 1; RPUSH a 2", "[a, 2]"),
+        ("BLMPOP 0 2 a b LEFT", "RPUSH b 1; RPUSH a 2", "[a, [2]]"),
+        ("BZPOPMIN a b 0", "ZADD b 1 x; ZADD a 2 y", "[a, y, 2]"),
+    ] {
+        let mut waiter = nodes.block(1, pop).await;
+        producer.expect(&format!("MULTI; {pushes}; EXEC"), "[1, 1]").await;
+        waiter.expect_next(expected).await;
+        producer.expect("DEL a b", "1").await;
+    }
+}

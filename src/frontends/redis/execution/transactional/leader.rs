@@ -159,7 +159,10 @@ impl StepRun<'_> {
         let Some((keys, _)) = call.blocking()? else { return self.command(forwarded, protocol) };
         let call = forwarded.call;
         let (kind, ready_key) = (kind(&call), self.database.transaction.ready_key.clone());
-        let call = ready_key.as_ref().map(|key| narrow(&call, key, keys.len())).unwrap_or(call);
+        // A pop prefers its first keys, which the same transaction may have filled. A stream read has no such order, and
+        // must keep waiting if another of its keys has changed its type.
+        let ready_stream = ready_key.as_ref().filter(|_| kind == Kind::Stream);
+        let call = ready_stream.map(|key| narrow(&call, key, keys.len())).unwrap_or(call);
         let mut reply = run(&mut self.database, call.clone()).unwrap_or_else(Reply::from);
         if ready_key.is_some() && awaits_new_stream(&call, &reply) {
             reply = Reply::NullArray;
