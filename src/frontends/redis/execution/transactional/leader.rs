@@ -6,6 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, ready};
 use kv_core::access::{Need, Right};
+use kv_core::collection::Kind;
 use kv_core::database::database_number;
 use kv_core::{allowance, containment, msgpack};
 use kv_lua::{self as lua, Budget, Invocation, ReplyUse};
@@ -159,8 +160,8 @@ impl StepRun<'_> {
         let Some((keys, _)) = call.blocking()? else { return self.command(forwarded, protocol) };
         let call = forwarded.call;
         let (kind, ready_key) = (kind(&call), self.database.transaction.ready_key.clone());
-        // A pop prefers its first keys, which the same transaction may have filled. A stream read has no such order, and
-        // must keep waiting if another of its keys has changed its type.
+        // A pop prefers its first keys, which the same transaction may have filled. A stream read has no such order,
+        // and must keep waiting if another of its keys has changed its type.
         let ready_stream = ready_key.as_ref().filter(|_| kind == Kind::Stream);
         let call = ready_stream.map(|key| narrow(&call, key, keys.len())).unwrap_or(call);
         let mut reply = run(&mut self.database, call.clone()).unwrap_or_else(Reply::from);
