@@ -16,9 +16,10 @@ const FILTER_DEFAULT: &str = "info,fjall=warn,lsm_tree=warn,tracing=warn,openraf
 /// Targets that are off unless `RUST_LOG` names their library. openraft logs an unreachable or not yet started member
 /// several times a second, while [`kv_node::actors::connection_pool`] logs it once and [`kv_coordination::nookeeper`]
 /// logs lasting problems. openraft also logs each call that is cancelled or meets a stopped replica.
-/// The HTTP server logs malformed client requests as its own errors.
-const NOISY_TARGETS: [&str; 4] =
-    ["openraft::raft", "openraft::replication", "openraft::core::raft_core", "actix_http::h1"];
+/// The HTTP server logs malformed client requests as its own errors. `lsm-tree` takes a postponed compaction for a
+/// failed one, and the engine logs the real failures.
+const NOISY_TARGETS: [&str; 5] =
+    ["openraft::raft", "openraft::replication", "openraft::core::raft_core", "actix_http::h1", "lsm_tree::compaction"];
 
 /// Prefixes of the log targets in this program.
 const TARGET_PREFIXES: [&str; 10] =
@@ -108,10 +109,9 @@ mod tests {
 
     #[test]
     fn invalid_directives_are_dropped_and_returned() {
+        const OTHERS: &str = "actix_http::h1=off,lsm_tree::compaction=off";
         let but_repeating = |filter: &str| {
-            format!(
-                "{filter},openraft::raft=off,openraft::replication=off,openraft::core::raft_core=off,actix_http::h1=off"
-            )
+            format!("{filter},openraft::raft=off,openraft::replication=off,openraft::core::raft_core=off,{OTHERS}")
         };
         let default = || but_repeating(FILTER_DEFAULT);
         for (filter, expected, unknown) in [
@@ -121,7 +121,7 @@ mod tests {
             ("warning, kv::node=debug", but_repeating("kv_node=debug"), &["warning"]),
             ("kv::node=loud,WARN", but_repeating("WARN"), &["kv::node=loud"]),
             ("kv::node,rustls=info,off/k", but_repeating("kv_node,rustls=info,off") + "/k", &[]),
-            ("error,openraft=warn", "error,openraft=warn,actix_http::h1=off".into(), &[]),
+            ("error,openraft=warn", format!("error,openraft=warn,{OTHERS}"), &[]),
         ] {
             assert_eq!(validate(filter), (expected, unknown.to_vec()), "{filter}");
         }
