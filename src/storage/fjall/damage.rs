@@ -1,6 +1,7 @@
 //! Corrupts each file of a database in many places, one at a time. No value may be wrong and no loss silent.
 
 use std::fs;
+use std::io::Read;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::*;
@@ -40,9 +41,10 @@ fn make(path: &Path) {
             Space::ALL.into_iter().for_each(|space| super::tests::flush(&engine, space));
         }
     }
+    let used_bytes = engine.store.journal.position();
     drop(engine);
-    // Cuts the journal to its data, so that a copy is small.
-    FjallEngine::open(path, &settings()).unwrap();
+    // Only zeros follow, and a copy should be small.
+    fs::File::options().write(true).open(path.join("0.jnl")).unwrap().set_len(used_bytes).unwrap();
     remove_old_manifests(path);
 }
 
@@ -140,7 +142,10 @@ fn a_cut_journal_is_refused_and_keeps_a_prefix_without_a_ledger() {
         assert!(matches!(outcome, Outcome::Refused), "cut at {at}: {outcome:?}");
         fs::remove_file(journal.with_file_name(ledger::FILE)).unwrap();
         let outcome = attempt(journal.parent().unwrap());
-        let left = batches::find_all(&fs::read(journal).unwrap()).count() as u32;
+        // Recovery has extended the file with zeros.
+        let mut content = vec![];
+        fs::File::open(journal).unwrap().take(at as u64).read_to_end(&mut content).unwrap();
+        let left = batches::find_all(&content).count() as u32;
         if (1..=BATCHES / 2).contains(&left) {
             return assert!(matches!(outcome, Outcome::Refused), "the tables are ahead of the cut at {at}");
         }
@@ -148,7 +153,7 @@ fn a_cut_journal_is_refused_and_keeps_a_prefix_without_a_ledger() {
             panic!("cut at {at}: {outcome:?}");
         };
         assert!((BATCHES / 2 + 1..BATCHES).contains(&batches), "cut at {at}: {batches} batches are left");
-        let kept = batches::find_all(&fs::read(journal).unwrap()).last().map_or(0, |(bytes, _)| bytes.end);
+        let kept = batches::find_all(&content).last().map_or(0, |(bytes, _)| bytes.end);
         let dropped = (at - kept) as u64;
         assert_eq!(discarded_bytes > 0, dropped > 0, "cut at {at}");
         assert!(discarded_bytes <= dropped, "cut at {at}");
