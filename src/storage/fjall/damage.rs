@@ -41,6 +41,7 @@ fn make(path: &Path) {
             Space::ALL.into_iter().for_each(|space| super::tests::flush(&engine, space));
         }
     }
+    engine.sync().unwrap();
     let used_bytes = engine.store.journal.position();
     drop(engine);
     // Only zeros follow, and a copy should be small.
